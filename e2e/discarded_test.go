@@ -125,7 +125,7 @@ func TestChainContinuesWithTheLinkOfTheCurrentAttempt(t *testing.T) {
 	next := amqp091.Table{"task": "parse", "id": "next", "parent_id": "p"}
 
 	x.requireWriteRefused()
-	x.publish(amqp091.Publishing{Headers: next, Body: []byte("result of the lost run")})
+	x.publish(amqp091.Publishing{Headers: next, Body: []byte("result of the stale attempt")})
 	require.NoError(t, x.lost.Ack(false))
 
 	second := awaitJob(x.World, x.jobs)

@@ -248,7 +248,7 @@ func TestIntendedRefusalSuggestsNoPolicyChange(t *testing.T) {
 	lost := takeFromNewQueue(t, s, "-jobs", `{"t":"x"}`)
 	s.World.InvalidateLease((*policy.Policy)(nil).Complete(leaseclient.Identity{TargetID: "x"}), leaseclient.StateRevoked)
 	waitForJobStatus(s, " stale for ")
-	require.True(t, refused(`{"t":"x"}`) && refused(`{"t":"y"}`) && refused(`{}`), "by a lost job")
+	require.True(t, refused(`{"t":"x"}`) && refused(`{"t":"y"}`) && refused(`{}`), "by a stale attempt")
 	require.False(t, advisedDocument("fenced-a", "", `{}`)(s, fmt.Sprint(lost.Headers["x-fencerider-job-lease"])), "under its name")
 
 	assert.Empty(t, adviceOf(s))

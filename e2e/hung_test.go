@@ -36,7 +36,7 @@ func TestUnackedJobBlocksOnlyItsOwnKeyAndRaisesAnAlert(t *testing.T) {
 
 func TestSidecarThatMayNotRunAKeyLeavesItToOthers(t *testing.T) {
 	t.Parallel()
-	for _, cause := range []string{"lost job", "revocation"} {
+	for _, cause := range []string{"stale attempt", "revocation"} {
 		t.Run(cause, func(t *testing.T) {
 			t.Parallel()
 			eachQueueType(t, false, func(t *testing.T, q *jobQueue) {

@@ -119,7 +119,7 @@ func nextJobAfterStoppedAttempt(t *testing.T, s *harness.Sidecar) amqp091.Delive
 
 	jobs, err := s.Worker().Channel.Consume(w.Queue+"-jobs", "", false, false, false, false, nil)
 	require.NoError(t, err)
-	require.NoError(t, harness.Receive(t, "the second run", jobs).Ack(false))
+	require.NoError(t, harness.Receive(t, "the retry", jobs).Ack(false))
 	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, amqp091.Publishing{Body: []byte(`{"t":"own","n":2}`)}))
 	return harness.Receive(t, "the next job", jobs)
 }
@@ -170,14 +170,14 @@ func TestEachKindOfDocumentWriteRequiresALeaseID(t *testing.T) {
 		method, path, body string
 		headers            []string
 	}{
-		"put":        {http.MethodPut, "/put", body, nil},
-		"post":       {http.MethodPost, "", body, nil},
-		"in hand":    {http.MethodPut, "/hand-1", `{}`, nil},
-		"on write":   {http.MethodPut, "/acquired-1", `{"t":"other"}`, nil},
-		"deletion":   {http.MethodDelete, "/deleted?rev=" + stored("deleted"), "", nil},
-		"attachment": {http.MethodPut, "/attached/a?rev=" + stored("attached"), "x", nil},
-		"copy":       {"COPY", "/source", "", []string{"Destination", "copy"}},
-		"multipart":  {http.MethodPut, "/multipart", multipart, []string{"Content-Type", "multipart/related; boundary=b"}},
+		"put":           {http.MethodPut, "/put", body, nil},
+		"post":          {http.MethodPost, "", body, nil},
+		"at the worker": {http.MethodPut, "/hand-1", `{}`, nil},
+		"on write":      {http.MethodPut, "/acquired-1", `{"t":"other"}`, nil},
+		"deletion":      {http.MethodDelete, "/deleted?rev=" + stored("deleted"), "", nil},
+		"attachment":    {http.MethodPut, "/attached/a?rev=" + stored("attached"), "x", nil},
+		"copy":          {"COPY", "/source", "", []string{"Destination", "copy"}},
+		"multipart":     {http.MethodPut, "/multipart", multipart, []string{"Content-Type", "multipart/related; boundary=b"}},
 	} {
 		before := w.Get("")["update_seq"]
 
@@ -253,7 +253,7 @@ rabbit: {rules: [{exchange: "", key: t, unnamed: deny}], acks: [{queue: "*-jobs"
 
 	require.False(t, isConfirmed(t, s.Worker().Channel, w.Queue+"-jobs", amqp091.Publishing{Body: job.Body}))
 
-	require.Empty(t, statusOfSidecar(t, s).Jobs[0].Detail, "the job is marked for a second run")
+	require.Empty(t, statusOfSidecar(t, s).Jobs[0].Detail, "the job is marked for a retry")
 	finishWithoutRetry(t, s, job)
 	assert.Len(t, statusOfSidecar(t, s).LostResults, 1)
 }

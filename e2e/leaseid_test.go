@@ -74,11 +74,11 @@ func TestWriteWithLeaseIDIsCheckedAgainstThatLease(t *testing.T) {
 	require.NoError(t, lost.Acknowledger.(*amqp091.Channel).Close())
 	again, err := s.Worker().Channel.Consume(w.Queue+"-jobs", "", false, false, false, false, nil)
 	require.NoError(t, err)
-	second := harness.Receive(t, "the second run", again)
+	second := harness.Receive(t, "the retry", again)
 
 	for _, target := range []string{"own", "other"} {
-		assert.Empty(t, acceptedWritesWithLeaseID(t, s, lost, target), "the lost run writes for the target %s", target)
-		assert.Equal(t, all, acceptedWritesWithLeaseID(t, s, second, target), "the second run writes for the target %s", target)
+		assert.Empty(t, acceptedWritesWithLeaseID(t, s, lost, target), "the stale attempt writes for the target %s", target)
+		assert.Equal(t, all, acceptedWritesWithLeaseID(t, s, second, target), "the retry writes for the target %s", target)
 	}
 
 	require.NoError(t, second.Ack(false))
@@ -143,7 +143,7 @@ func TestOpenTransactionLetsNoStaleAttemptWrite(t *testing.T) {
 	require.NoError(t, tx.Qos(1, 0, false), "the sidecar has the message")
 
 	require.NoError(t, b.Acknowledger.(*amqp091.Channel).Close())
-	assert.Empty(t, acceptedWritesWithLeaseID(t, s, b, "b"), "the transaction keeps the lease of a lost run")
+	assert.Empty(t, acceptedWritesWithLeaseID(t, s, b, "b"), "the transaction keeps the lease of a stale attempt")
 
 	require.NoError(t, a.Acknowledger.(*amqp091.Channel).Close())
 	require.ErrorContains(t, tx.TxCommit(), "lease_lost")

@@ -17,7 +17,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// watchedJob is a job in hand, whose worker reads the event socket.
+// watchedJob is a job at the worker, whose worker reads the event socket.
 type watchedJob struct {
 	*harness.Sidecar
 	broker, store *leasetest.Link

@@ -69,7 +69,7 @@ func TestWorkerThatHasLostItsConsumerIsRestarted(t *testing.T) {
 
 			s.WaitForOutput(out, before+"start\n")
 			assert.Contains(t, s.Logs(), "restarting the worker because the worker has had no consumer")
-			leasetest.Eventually(t, "the lost job ends with its worker", func() bool { return s.Metric(`fencerider_jobs{state="lost"}`) == 0 })
+			leasetest.Eventually(t, "the stale attempt ends with its worker", func() bool { return s.Metric(`fencerider_jobs{state="lost"}`) == 0 })
 			assert.Less(t, s.Metric(noConsumerMetric), 6.0, "the new worker gets the whole time")
 		})
 	}
@@ -97,7 +97,7 @@ func TestWorkerIsNotRestartedForAMissingConsumer(t *testing.T) {
 			startConsumer(s, s.World.Queue+"-jobs", 1)
 			return func() {}
 		},
-		"with a job in hand": func(t *testing.T, s *harness.Sidecar, _ *leasetest.Link) func() {
+		"with a job at the worker": func(t *testing.T, s *harness.Sidecar, _ *leasetest.Link) func() {
 			s.World.QueueJobs("x")
 			ch, jobs := startConsumer(s, s.World.Queue+"-jobs", 1)
 			require.NoError(t, ch.Cancel(awaitJob(s.World, jobs).ConsumerTag, false))

@@ -113,7 +113,7 @@ func TestWriteWithoutLeaseIDDuringOutdatedStaleAttemptRaisesAlert(t *testing.T) 
 	require.NoError(t, c.Conn.Close())
 
 	next := p.consume(c.sidecar, "-results")
-	// The write gets the lease of the lost job, and with it that job's origin.
+	// The write gets the lease of the stale attempt, and with it that job's origin.
 	assert.NotEqual(t, "stored", next.store(p.scan("a", "newest", "page")["page"]))
 
 	leasetest.Eventually(t, "the job is over", func() bool { return c.sidecar.Metric(`fencerider_jobs{state="in_hand"}`) == 0 })

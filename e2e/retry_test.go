@@ -204,7 +204,7 @@ func TestTimedOutJobGetsALongerTimeout(t *testing.T) {
 	require.NoError(t, first.Ack(false), "acknowledge")
 	awaitJob(w, jobs)
 	if status := s.StatusJSON(t); !strings.Contains(status, "the timeout is extended to 9s") {
-		t.Errorf("the second run has no more time: %s", status)
+		t.Errorf("the retry has no more time: %s", status)
 	}
 }
 

@@ -153,7 +153,7 @@ func TestStaleAttemptNeverWritesAfterAReplicaThatGotItsToken(t *testing.T) {
 
 	publishJobs(w, w.Queue, "x")
 	startConsumer(a, w.Queue, 1)
-	leasetest.Eventually(t, "the next job is handed out or barred", func() bool {
+	leasetest.Eventually(t, "the next job is handed out or blocked", func() bool {
 		status := a.StatusJSON(t)
 		return strings.Contains(status, "blocked by a stale attempt") || strings.Contains(status, `"state":"in_hand"`)
 	})
@@ -291,7 +291,7 @@ func TestFollowExitsWithoutALeaseOrAPolicy(t *testing.T) {
 	assert.Contains(t, text, "this sidecar has no fixed key")
 }
 
-// The acknowledgement of a lost job ends it, and with it the refusal of its writes. The messages that the worker has sent
+// The acknowledgement of a stale attempt ends it, and with it the refusal of its writes. The messages that the worker has sent
 // before must be decided first.
 func TestAckOfAStaleAttemptIsOrderedAfterItsMessages(t *testing.T) {
 	t.Parallel()

@@ -74,7 +74,7 @@ func TestStatusPageShowsJobKindsAndADroppedResult(t *testing.T) {
 	require.NoError(t, withoutRule.Ack(false))
 	page := waitForPageText(t, s, "dropped results: 1</a>")
 	assert.Contains(t, page, `warn">ready, but jobs are failing</span></h1>`)
-	assert.Equal(t, 2, strings.Count(page, kind+"tasks.refund"), "the lost result and the job without a lease")
+	assert.Equal(t, 2, strings.Count(page, kind+"tasks.refund"), "the dropped result and the job without a lease")
 	neighbour := w.Start("plain")
 	neighbour.WaitReady()
 	assert.Contains(t, waitForPageText(t, neighbour, `>ready, dropped results: 1`), "dropped results: 1</a>")

@@ -164,7 +164,7 @@ func TestWorkerThatDeclaresLeaseIDsButSendsNoneIsWarned(t *testing.T) {
 	again := expectNextJob(w, jobs, 0)
 	answer, err := s.Put("second", `{"target":"x"}`)
 	require.NoError(t, err)
-	require.Equal(t, http.StatusForbidden, answer.Code, "beside the lost job")
+	require.Equal(t, http.StatusForbidden, answer.Code, "beside the stale attempt")
 	require.NoError(t, again.Ack(false))
 	waitForCommandOutput(s, "status", "dropped results (", "does not send the lease ID with every write")
 }

@@ -103,7 +103,7 @@ func TestRevokedAttemptIsFencedAlongsideAJobWithoutALease(t *testing.T) {
 	first, err := s.Put("first", `{"t":"revoked"}`)
 	require.NoError(t, err)
 	require.Equal(t, http.StatusForbidden, first.Code)
-	leasetest.Eventually(t, "the lost job is requeued", func() bool { return w.QueueDepth(w.Queue+"-jobs") == 1 })
+	leasetest.Eventually(t, "the stale attempt is requeued", func() bool { return w.QueueDepth(w.Queue+"-jobs") == 1 })
 
 	assert.Empty(t, acceptedWrites(t, s, "revoked"))
 }
@@ -152,7 +152,7 @@ func TestJobOfAnExpiringQueueDropsNoResultSilently(t *testing.T) {
 	require.NoError(t, w.Channel.Publish("", queue, false, false, amqp091.Publishing{}))
 	job := harness.Receive(t, "the nightly job", jobs)
 
-	leasetest.Eventually(t, "a write is refused as the lost job's", func() bool {
+	leasetest.Eventually(t, "a write is refused as the stale attempt's", func() bool {
 		answer, err := s.Put(leaseclient.NewID("hand-report"), `{}`)
 		return err == nil && answer.Code == http.StatusForbidden
 	})

@@ -191,7 +191,7 @@ func TestCoordinatorRefusesInvalidOptionsAndAnEmptyBegin(t *testing.T) {
 	}
 }
 
-// jobsAtWorker is a table whose worker has a job in hand under each lease.
+// jobsAtWorker is a table whose worker has a job at the worker under each lease.
 type jobsAtWorker struct{ fencetest.Leases }
 
 func (l *jobsAtWorker) RecordWriteAtWorker(_ string, fits func(leaseclient.Identity) bool) []leaseclient.Ref {

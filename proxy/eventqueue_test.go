@@ -54,7 +54,7 @@ func TestSlowReaderGetsLossOrEOFInTime(t *testing.T) {
 	}{
 		"a lost lease behind few lines": {90, control.Event{Event: control.EventLost}, true},
 		"a lost lease":                  {hubLeases, control.Event{Event: control.EventLost}, false},
-		"a lost job":                    {hubLeases, control.Event{Event: control.EventReleased, JobLost: true}, false},
+		"a stale attempt":               {hubLeases, control.Event{Event: control.EventReleased, JobLost: true}, false},
 		"a restart":                     {hubLeases, control.Event{Event: control.EventRestart}, false},
 		"a loss beyond the backlog":     {2 * eventsPerLease * hubLeases, control.Event{Event: control.EventLost}, false},
 	} {

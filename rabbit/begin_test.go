@@ -19,7 +19,7 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// withJobs returns a connection in confirm mode whose worker holds the leases of x and y, and may have a job in hand.
+// withJobs returns a connection in confirm mode whose worker holds the leases of x and y, and may have a job at the worker.
 func withJobs(t *testing.T, gate *fencetest.Gate, working bool, timeout time.Duration) *dialogue {
 	return newScripted(t, script{
 		policy: rabbitPolicy(t, "{refusal: nack, rules: ["+byRoutingKey+"]}"), leases: leasesOf("x", "y"), gate: gate,
@@ -60,7 +60,7 @@ func TestBeginTimeoutIsRetriedOnlyForAJobAtTheWorker(t *testing.T) {
 			}
 			return &leaseclient.Error{Code: leaseclient.CodeDeadlineExceeded, Op: "begin"}
 		}}
-		assert.Equal(t, want, withJobs(t, gate, working, patience).sends(message("x")).String(), "with a job in hand: %v", working)
+		assert.Equal(t, want, withJobs(t, gate, working, patience).sends(message("x")).String(), "with a job at the worker: %v", working)
 	}
 }
 

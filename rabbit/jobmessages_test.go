@@ -224,7 +224,7 @@ func TestMessageOfAStaleAttemptClosesNoChannelOfOtherJobs(t *testing.T) {
 	s.arrive(out, 1)
 }
 
-// The worker moves delayed jobs back into their queue. Such a message has the body of a lost run, but is the job itself.
+// The worker moves delayed jobs back into their queue. Such a message has the body of a stale attempt, but is the job itself.
 func TestJobFromADelayQueueIsNoRetryMessageOfItsStaleAttempt(t *testing.T) {
 	t.Parallel()
 	for body, want := range map[string]string{jobOfX: "broker basic.publish 1", `{"target": "y"}`: ""} {

@@ -83,7 +83,7 @@ func TestLostLeaseCostsOneMessageAndNotTheChannel(t *testing.T) {
 	case <-time.After(2 * s.server.opts.LendWait):
 	}
 	if all := l.jobs.Status(); len(all) < 2 || all[0].State != jobs.Lost || all[1].State != jobs.InHand {
-		t.Errorf("want a lost job and one in hand: %+v", all)
+		t.Errorf("want a stale attempt and one at the worker: %+v", all)
 	}
 	if err := kept.Ack(true); err != nil { // this includes the message whose lease was lost
 		t.Fatal(err)
@@ -148,17 +148,17 @@ rabbit:
 		return c.Wait()
 	}
 	if publish() {
-		t.Error("published with nothing in hand")
+		t.Error("published with nothing at the worker")
 	}
 	msgs := consumes(t, ch, s.queue)
 	x, y := gets(t, msgs, "0"), gets(t, msgs, "1")
 	if publish() {
-		t.Error("published with two targets in hand")
+		t.Error("published with two targets at the worker")
 	}
 	require.NoError(t, x.Ack(false))
-	leasetest.Eventually(t, "one message is in hand", func() bool { return len(l.jobs.RecordWriteAtWorker("", policy.Decision{}.Fits)) == 1 })
+	leasetest.Eventually(t, "one message is at the worker", func() bool { return len(l.jobs.RecordWriteAtWorker("", policy.Decision{}.Fits)) == 1 })
 	if !publish() {
-		t.Error("refused with one target in hand")
+		t.Error("refused with one target at the worker")
 	}
 	d, ok, err := s.direct.Get(results.Name, true)
 	if assert.NoError(t, err) && assert.True(t, ok, "the queue has no result: %v", d.Headers) {

@@ -56,7 +56,7 @@ func TestFullWorkerRequeuesItsLookAheadJobs(t *testing.T) {
 		s.jobs("y", "y", "y", "y", "x")
 		_, msgs := s.consumer(1, shared)
 		gets(t, msgs, "4")
-		leasetest.Eventually(t, "at most the broker's prefetch is held beside the job in hand", func() bool { return s.unacked(5) <= 2 })
+		leasetest.Eventually(t, "at most the broker's prefetch is held beside the job at the worker", func() bool { return s.unacked(5) <= 2 })
 	}, shortLendWait)
 }
 

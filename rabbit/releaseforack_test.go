@@ -19,7 +19,7 @@ type idleJob struct{ jobs.Job }
 
 func (idleJob) ReleaseForAck(context.Context) bool { return true }
 
-// jobsAtWorker has a job in hand for each lease but the one named "other".
+// jobsAtWorker has a job at the worker for each lease but the one named "other".
 type jobsAtWorker struct{ jobs.Scheduler }
 
 func (jobsAtWorker) HasJob(leaseID string) bool { return leaseID != "other" }

@@ -23,7 +23,7 @@ func noRequeues() amqp091.Table {
 	return amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": int32(0)}
 }
 
-// markForRetry fails a write of the jobs in hand.
+// markForRetry fails a write of the jobs at the worker.
 func (s *setup) markForRetry() { s.server.opts.Jobs.WriteFailed(jobs.FailedWrite{}) }
 
 func TestJobMarkedForRetryIsRetriedWhateverTheWorkerAnswers(t *testing.T) {

@@ -63,7 +63,7 @@ tests:
             exp_annotations:
               summary: "accepted writes can't be delivered and have been quarantined"
               description: "Run `fencerider quarantine list` to see the writes. Fix the cause, such as a missing database or exchange, and then retry the writes, or drop them."
-  - name: a slow job idles another worker, a lost job idles a third one, and short waits are no fault
+  - name: a slow job idles another worker, a stale attempt idles a third one, and short waits are no fault
     interval: 1m
     input_series:
       - {series: 'fencerider_job_oldest_seconds{job="f",instance="holder",state="in_hand"}', values: '5+60x9'}

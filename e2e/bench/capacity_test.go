@@ -102,7 +102,7 @@ func BenchmarkJobCapacity(b *testing.B) {
 			}
 			peers := []*peer{{name: lastRelease}, {name: "present"}}
 			for i, program := range []string{earlier, present} {
-				// The list of idle locks is longer than the jobs in hand, as in production. Otherwise its oldest lock is in use.
+				// The list of idle locks is longer than the jobs at the worker, as in production. Otherwise its oldest lock is in use.
 				run := startJobCalls(b, program, store, row.flags+" -parallel 64 -idle-locks 256")
 				run(jobs / 2)
 				peers[i].work, peers[i].pids = func() { run(jobs) }, []int{store.Cmd.Process.Pid}

@@ -126,7 +126,7 @@ func TestExamplesFinishTheirJobAtSIGTERM(t *testing.T) {
 	})
 }
 
-// At the loss of a fixed key, the worker gets SIGTERM, and the job in hand is refused. A Celery task does not hear of that signal.
+// At the loss of a fixed key, the worker gets SIGTERM, and the job at the worker is refused. A Celery task does not hear of that signal.
 func TestExamplesRequeueAJobThatIsRefusedAfterSIGTERM(t *testing.T) {
 	withEachExample(t, func(t *testing.T, x example) {
 		s := x.StartWithLease("guarded", "fixed", "FENCERIDER_TTL_DEFAULT=30s")

@@ -102,7 +102,7 @@ func TestFrameworkWatermill(t *testing.T) {
 }
 
 // tryFramework observes jobs that succeed. Under the unedited suggestion, each job must then end as it would without a sidecar,
-// and a lost run must leave no trace.
+// and a stale attempt must leave no trace.
 func tryFramework(t *testing.T, f framework) {
 	t.Helper()
 	x := newFrameworkWorker(t, f)
@@ -149,6 +149,6 @@ func tryFramework(t *testing.T, f framework) {
 		}
 	}
 	if !strings.Contains(x.sidecar.Logs(), "discarded the") {
-		t.Error("the log names no message of the lost run")
+		t.Error("the log names no message of the stale attempt")
 	}
 }

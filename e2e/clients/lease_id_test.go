@@ -63,16 +63,16 @@ func checkStaleAttemptRefusedDuringNextLease(t *testing.T, k queueWorker, job am
 	require.NoError(t, w.Channel.PublishWithContext(t.Context(), "", w.Queue, false, false, job))
 	require.True(t, harness.WaitForSignal(first.reached), "the first run does not write")
 	w.InvalidateLease(order, leaseclient.StateRevoked)
-	leasetest.Eventually(t, "the second run has its lease", func() bool { return w.LastToken(order) == 2 })
+	leasetest.Eventually(t, "the retry has its lease", func() bool { return w.LastToken(order) == 2 })
 	close(first.resume)
 
 	assert.Equal(t, "lease_lost", harness.Receive(t, "the first run's write is answered", first.code))
-	leasetest.Eventually(t, "the second run writes", func() bool {
+	leasetest.Eventually(t, "the retry writes", func() bool {
 		a, err := w.Do(w.CouchURLWithoutAuth(), http.MethodGet, "/order-7", "")
 		return err == nil && a.JSON()["count"] == 1.0 && harness.StampToken(a) == 2
 	})
 	if publishes {
-		leasetest.Eventually(t, "the second run publishes", func() bool {
+		leasetest.Eventually(t, "the retry publishes", func() bool {
 			message, _, err := w.Channel.Get(w.Queue+".done", true)
 			return err == nil && harness.Token(message) == 2
 		})
@@ -90,7 +90,7 @@ func keyOfDefaults(t *testing.T, key string) leaseclient.Identity {
 }
 
 // requireLeaseIDInPolicy gives sidecars the examples' policy with the world's names, and declares a queue for the workers' messages.
-// With names_lease, a second run starts although the sidecar has seen no write of the first.
+// With names_lease, a retry starts although the sidecar has seen no write of the first.
 func requireLeaseIDInPolicy(w *harness.World) {
 	t := w.T
 	t.Helper()

@@ -70,7 +70,7 @@ func checkFollowsEvents(t *testing.T, library harness.Library) {
 	x.worker.SendControlled(harness.LibraryJob{Lease: "prefetched"})
 	x.expectMessage("ack", "prefetched")
 
-	// The second run of an adopted lease has the same id.
+	// The retry of an adopted lease has the same id.
 	x.run(harness.LibraryJob{Lease: "adopted"}).RequireInterruptedBy(func() {
 		fmt.Fprintln(x.conn, `{"event":"lease_released","job_lost":true,"lease":{"lease_id":"adopted"}}`)
 	})

@@ -53,7 +53,7 @@ func TestPausingPythonWorkerInterruptsNoJob(t *testing.T) {
 	x.checkStores()
 }
 
-// The second run finds its work done, so the lost run's subtask is the only one.
+// The retry finds its work done, so the stale attempt's subtask is the only one.
 func TestCeleryKeepsSubtaskSentBeforeLeaseLossNotification(t *testing.T) {
 	t.Parallel()
 	x := newFixture(t, harness.InstallLibrary(t, "Celery"), libraryScenario{

@@ -17,7 +17,7 @@ import (
 )
 
 var (
-	// namesLease lets every second run start beside the lost one.
+	// namesLease lets every retry start beside the lost one.
 	namesLease = harness.LibraryPolicy{Queue: "lost_job: names_lease"}
 	onWrite    = harness.LibraryPolicy{Writes: "acquire: on_write"}
 	unleased   = harness.LibraryPolicy{Top: "unleased_writes: pass"}
@@ -42,7 +42,7 @@ var libraryScenarios = []libraryScenario{
 		run.Do("check", "ok")
 	}},
 	{name: "long outage of Valkey", settings: []string{"FENCERIDER_TTL_DEFAULT=6s"}, play: func(x *fixture) {
-		x.inTurn = true // the sidecar keeps the message until the lost run is over
+		x.inTurn = true // the sidecar keeps the message until the stale attempt is over
 		x.requireRetryAfter(func() { x.toValkey.SetDown(true) }, func() {
 			x.toValkey.SetDown(false)
 			x.sidecar.WaitReady()
@@ -66,7 +66,7 @@ var libraryScenarios = []libraryScenario{
 		assert.NotContains(x.T, x.worker.String(), cannotListen)
 	}},
 
-	// These are the rows of "When a lost run can still write". "broken connection" has the case before its table.
+	// These are the rows of "When a stale attempt can still write". "broken connection" has the case before its table.
 	{name: "another key", policy: onWrite, play: func(x *fixture) {
 		stale, _ := x.job("a")
 		other, _ := x.job("held")
@@ -154,7 +154,7 @@ var libraryScenarios = []libraryScenario{
 // specialScenarios apply to one library each.
 var specialScenarios = map[string][]libraryScenario{
 	"pika": {
-		{name: "without the library the lost run writes", env: []string{"WORKER_PLAIN=1"}, play: func(x *fixture) {
+		{name: "without the library the stale attempt writes", env: []string{"WORKER_PLAIN=1"}, play: func(x *fixture) {
 			stale, next := x.job("a")
 
 			x.toBroker.Cut()
@@ -236,7 +236,7 @@ var celeryScenarios = []libraryScenario{
 	}},
 }
 
-// checkReplacesProcess checks that a lost task is interrupted, and that the pool's one process is a new one for the second run.
+// checkReplacesProcess checks that a stale attempt is interrupted, and that the pool's one process is a new one for the retry.
 func checkReplacesProcess(x *fixture, then func(stale *harness.Attempt)) {
 	stale, next := x.job("a")
 	stale.Do("block", "waiting")
@@ -250,7 +250,7 @@ func checkReplacesProcess(x *fixture, then func(stale *harness.Attempt)) {
 	x.requireWriteAccepted(second, "a")
 }
 
-// checkKeepsProcess checks that a lost task which returns is rejected, and that its process does the second run.
+// checkKeepsProcess checks that a stale attempt which returns is rejected, and that its process does the retry.
 func checkKeepsProcess(x *fixture) {
 	stale, next := x.job("a")
 

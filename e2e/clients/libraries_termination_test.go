@@ -263,7 +263,7 @@ func (e *terminatingTask) loseLease() {
 	e.awaitLoss()
 }
 
-// awaitLoss reads the log, since a task that stops quickly leaves the snapshot's lost jobs between two looks.
+// awaitLoss reads the log, since a task that stops quickly leaves the snapshot's stale attempts between two looks.
 func (e *terminatingTask) awaitLoss() {
 	leasetest.Eventually(e.T, "the sidecar knows of the loss", func() bool {
 		return strings.Contains(e.sidecar.Logs(), "job lost its lease but may still be running in the worker")

@@ -71,7 +71,7 @@ type fixture struct {
 	worker                        *harness.LibraryWorker
 	startWorker                   func() *harness.LibraryWorker
 	toValkey, toBroker, toSidecar *leasetest.Link
-	// inTurn is set if a second run can begin only when the lost one has ended.
+	// inTurn is set if a retry can begin only when the lost one has ended.
 	inTurn bool
 	// wanted has the fencing token of the run behind each write that must arrive.
 	wanted []string
@@ -142,7 +142,7 @@ func (x *fixture) requireWriteRefused(r *harness.Attempt, key string) {
 	require.Equal(x.T, "403", status)
 }
 
-// requireRetryAfter checks that a fault cancels a job, and that only its second run can write from then on.
+// requireRetryAfter checks that a fault cancels a job, and that only its retry can write from then on.
 func (x *fixture) requireRetryAfter(fault, repair func()) (second *harness.Attempt) {
 	x.T.Helper()
 	first, next := x.job("a")
@@ -154,7 +154,7 @@ func (x *fixture) requireRetryAfter(fault, repair func()) (second *harness.Attem
 	return x.requireReplaced(first, next)
 }
 
-// requireReplaced makes a lost run write, if possible while the next run has its lease in the same worker.
+// requireReplaced makes a stale attempt write, if possible while the next run has its lease in the same worker.
 func (x *fixture) requireReplaced(stale *harness.Attempt, next func() *harness.Attempt) (second *harness.Attempt) {
 	x.T.Helper()
 	if x.inTurn {

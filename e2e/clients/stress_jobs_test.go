@@ -32,7 +32,7 @@ const (
 type stressJob struct {
 	target string
 	work   time.Duration
-	// careless is set if a lost run writes before it looks at its job.
+	// careless is set if a stale attempt writes before it looks at its job.
 	careless bool
 	settle   func()
 }
@@ -211,6 +211,6 @@ func (r *stressAttempt) awaitStop(ctx context.Context) {
 	}
 	// The workers' writes do not look at their jobs, so that they can come too late.
 	if announced && !inWrite {
-		assert.NotErrorIs(r.T, patience.Err(), context.DeadlineExceeded, "%s does not stop the lost run %v", r.replica.kind, r.lease.grant)
+		assert.NotErrorIs(r.T, patience.Err(), context.DeadlineExceeded, "%s does not stop the stale attempt %v", r.replica.kind, r.lease.grant)
 	}
 }

@@ -30,7 +30,7 @@ var (
 )
 
 // TestLibrariesUnderRandomFaults lets four kinds of worker, each behind its own sidecar, share one queue and a few targets.
-// It judges by what CouchDB and RabbitMQ hold, and only reports how long lost runs take to stop. A seed fixes the jobs and
+// It judges by what CouchDB and RabbitMQ hold, and only reports how long stale attempts take to stop. A seed fixes the jobs and
 // the order of each worker's faults, but not the timing.
 func TestLibrariesUnderRandomFaults(t *testing.T) {
 	t.Parallel()

@@ -54,7 +54,7 @@ func (s *scenario) differences(j *job, direct, fenced tally) (problems []string)
 		within("mails", fenced.mails, direct.runs+1, direct.runs*mailsPerRun)
 		within("runs with a result", len(slices.Compact(slices.Sorted(slices.Values(fenced.results)))), 1, direct.runs)
 		if s.namesLease && !slices.IsSorted(firstArrivals(fenced.results)) {
-			problems = append(problems, fmt.Sprintf("%v: a lost run names its lease, and stores its result behind a later run's", j))
+			problems = append(problems, fmt.Sprintf("%v: a stale attempt names its lease, and stores its result behind a later run's", j))
 		}
 		return problems
 	}
@@ -165,7 +165,7 @@ func TestEachDifferenceIsFoundAndEachAllowanceIsNarrow(t *testing.T) {
 		"a lost job that is not saved":        {couchDown, false, lost, lost, "0 results"},
 		"a lost job that runs in the outage":  {couchDown, false, lost, counts(3, 4, 0, 3), "3 runs"},
 		"a refused write of a redelivery":     {brokerDown, false, counts(2, 4, 0, 1, 2), rerun, ""},
-		"a lost run's late result":            {brokerDown, false, rerun, counts(2, 4, 0, 2, 1), "names its lease"},
+		"a stale attempt's late result":       {brokerDown, false, rerun, counts(2, 4, 0, 2, 1), "names its lease"},
 		"a redelivery that stores no results": {brokerDown, false, rerun, counts(2, 3, 0), "0 runs with a result"},
 	} {
 		j := &job{wave: &wave{fault: c.fault, at: beforeWrite}, struck: !c.follower}

@@ -37,9 +37,9 @@ func (s libraryScenario) check(o order, direct, fenced jobOutcome) (problems, ex
 
 	shippedEarlier := s.commitsItself && o.stopsAt == stepSend
 	couldBeStopped := mayBeLost && o.late && !shippedEarlier
-	problemIf(couldBeStopped && slices.Contains(fenced.shippedBy, 0), "the lost run commits")
+	problemIf(couldBeStopped && slices.Contains(fenced.shippedBy, 0), "the stale attempt commits")
 	heardBeforeSend := mayBeLost && o.late && o.stopsAt != stepShip
-	problemIf(heardBeforeSend && fenced.runs[0].sent, "the lost run sends")
+	problemIf(heardBeforeSend && fenced.runs[0].sent, "the stale attempt sends")
 
 	senders := fenced.count(func(r taskAttempt) bool { return !s.usesCelery() || !r.sendBegan.IsZero() })
 	copies := fenced.messages - senders
@@ -109,20 +109,20 @@ func TestEachLibraryScenarioDifferenceIsDetected(t *testing.T) {
 		fenced jobOutcome
 		want   []string
 	}{
-		"equal fates":                   {healthy, with(1, 0, whole), nil},
-		"a lost run that is stopped":    {late, with(1, 1, stopped, whole), nil},
-		"a lost run that goes on":       {late, with(1, 0, whole, skipped), []string{"the lost run commits"}},
-		"a healthy run that is stopped": {healthy, with(1, 1, stopped, whole), []string{"a healthy run is cancelled", "a healthy job runs again"}},
-		"a second run that is stopped":  {late, with(1, 2, stopped, stopped, whole), []string{"a healthy run is cancelled"}},
-		"a stop behind the commit":      {early, with(0, 0, stopped, skipped), []string{stoppedBehindCommit}},
-		"a dropped subtask":             {early, with(0, 0, whole, skipped), []string{"its message is missing"}},
-		"a subtask that is held up":     {early, with(0, 0, heldUp, skipped), []string{"its message is missing"}},
-		"a subtask of each run":         {early, with(2, 1, heldUp, whole), []string{subtaskOfEachRun}},
-		"a doubled subtask":             {healthy, with(2, 0, whole), []string{"a run's message arrives twice"}},
-		"a double beside a skipped run": {early, with(2, 0, whole, skipped), []string{"a run's message arrives twice"}},
-		"a refused subtask":             {early, with(0, 0, taskAttempt{failed: true}, skipped), []string{"its message is missing"}},
-		"a subtask after the loss":      {lateSender, with(1, 0, whole, skipped), []string{"the lost run sends"}},
-		"no work at all":                {early, jobOutcome{}, []string{"its document is missing", "it is not shipped", "its message is missing"}},
+		"equal fates":                     {healthy, with(1, 0, whole), nil},
+		"a stale attempt that is stopped": {late, with(1, 1, stopped, whole), nil},
+		"a stale attempt that goes on":    {late, with(1, 0, whole, skipped), []string{"the stale attempt commits"}},
+		"a healthy run that is stopped":   {healthy, with(1, 1, stopped, whole), []string{"a healthy run is cancelled", "a healthy job runs again"}},
+		"a retry that is stopped":         {late, with(1, 2, stopped, stopped, whole), []string{"a healthy run is cancelled"}},
+		"a stop behind the commit":        {early, with(0, 0, stopped, skipped), []string{stoppedBehindCommit}},
+		"a dropped subtask":               {early, with(0, 0, whole, skipped), []string{"its message is missing"}},
+		"a subtask that is held up":       {early, with(0, 0, heldUp, skipped), []string{"its message is missing"}},
+		"a subtask of each run":           {early, with(2, 1, heldUp, whole), []string{subtaskOfEachRun}},
+		"a doubled subtask":               {healthy, with(2, 0, whole), []string{"a run's message arrives twice"}},
+		"a double beside a skipped run":   {early, with(2, 0, whole, skipped), []string{"a run's message arrives twice"}},
+		"a refused subtask":               {early, with(0, 0, taskAttempt{failed: true}, skipped), []string{"its message is missing"}},
+		"a subtask after the loss":        {lateSender, with(1, 0, whole, skipped), []string{"the stale attempt sends"}},
+		"no work at all":                  {early, jobOutcome{}, []string{"its document is missing", "it is not shipped", "its message is missing"}},
 	} {
 		problems, exceptions := outage.check(c.order, with(1, 0, whole), c.fenced)
 
@@ -143,11 +143,11 @@ func TestStallExemptsOnlyUnconfirmedSubtaskSentDuringIt(t *testing.T) {
 		first, second taskAttempt
 		want          string
 	}{
-		"sent into the stall":    {false, stepSend, whole, skipped, unconfirmedInStall},
-		"confirmed":              {true, stepSend, whole, skipped, missing},
-		"sent before the stall":  {false, stepShip, whole, skipped, missing},
-		"sent by the second run": {false, stepSend, whole, whole, missing},
-		"sent after the stall":   {false, "", afterStall, skipped, missing},
+		"sent into the stall":   {false, stepSend, whole, skipped, unconfirmedInStall},
+		"confirmed":             {true, stepSend, whole, skipped, missing},
+		"sent before the stall": {false, stepShip, whole, skipped, missing},
+		"sent by the retry":     {false, stepSend, whole, whole, missing},
+		"sent after the stall":  {false, "", afterStall, skipped, missing},
 	} {
 		stall := libraryScenario{library: "Celery", fault: libraryFault{kind: sidecarStalls, endsLeases: true}, confirms: c.confirms}
 		fenced := jobOutcome{runs: []taskAttempt{c.first, c.second}, documents: 1, shippedBy: []int{0}}
@@ -173,7 +173,7 @@ func TestDisconnectAllowsDuplicateOfSubtaskSentDuringIt(t *testing.T) {
 		"sent into the break":       {stepSend, whole, skipped, 3, sentAgainAfterBreak},
 		"three copies":              {stepSend, whole, skipped, 4, twice},
 		"sent before the break":     {stepShip, whole, skipped, 2, twice},
-		"sent by the second run":    {stepSend, skipped, whole, 2, twice},
+		"sent by the retry":         {stepSend, skipped, whole, 2, twice},
 		"sent by a prefetched task": {"", whole, skipped, 2, twice},
 	} {
 		fenced := jobOutcome{runs: []taskAttempt{c.first, c.second}, documents: 1, messages: c.messages, shippedBy: []int{0}}

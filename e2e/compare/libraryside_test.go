@@ -97,7 +97,7 @@ func (s *librarySide) run() map[order]jobOutcome {
 	s.send(s.prefetched)
 	retry.Sleep(s.t.Context(), orderGap) // no event tells when Celery has prefetched a task
 	s.injectFault()
-	if s.fault.kind != quit { // then no worker is left for a second run
+	if s.fault.kind != quit { // then no worker is left for a retry
 		s.awaitEach("the jobs of the fault finish", slices.Concat(s.struck, s.prefetched), jobOutcome.finished)
 	}
 

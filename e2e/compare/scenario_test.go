@@ -108,7 +108,7 @@ func generate(seed uint64) *scenario {
 	}
 	first := faults[seed%uint64(len(faults))]
 	if first.kind == crash {
-		// Only a delivery limit ends such a job. With more jobs in hand, chance decides which ones a crash takes along.
+		// Only a delivery limit ends such a job. With more jobs at the worker, chance decides which ones a crash takes along.
 		s.queue, s.replicas, s.connections, s.channels, s.prefetch = quorum, 1, 1, 1, 1
 	}
 	// One long fault is enough for a seed.

@@ -63,7 +63,7 @@ func TestFirstPolicyFencesADocumentAndAMessageAsPrinted(t *testing.T) {
 	checkFence(x, printedPolicies(x.read("README.md"))[0])
 }
 
-// checkFence revokes the lease of a job's first run. Only the document and the message of its second run may arrive.
+// checkFence revokes the lease of a job's first run. Only the document and the message of its retry may arrive.
 func checkFence(x *terminal, policy string) {
 	t, messages := x.T, x.announcements()
 	x.write("policy.yaml", policy)

@@ -211,7 +211,7 @@ func TestTransfersKeepAllSumsUnderRevocationsAndKilledSidecars(t *testing.T) {
 		}
 	}
 
-	// The first round of deposits follows the second runs of transfers. The next one follows the credits of those runs.
+	// The first round of deposits follows the retries of transfers. The next one follows the credits of those runs.
 	for range 2 {
 		for _, account := range accounts {
 			b.deposit(account, 0)

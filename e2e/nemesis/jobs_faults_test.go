@@ -24,7 +24,7 @@ type jobReplica struct {
 	kind string
 	// child is set when the worker runs under `fencerider exec`, with the sidecar's logins.
 	child bool
-	// inHand is set when the policy gives writes the lease of the job in hand.
+	// inHand is set when the policy gives writes the lease of the job at the worker.
 	inHand bool
 
 	c             *jobCampaign

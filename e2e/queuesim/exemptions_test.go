@@ -216,12 +216,12 @@ func (w *world) idleExemption(j *job, idleFor time.Duration) *exemption {
 		return e
 	}
 	// The worker has left a delivery behind on a closed channel, and its process lives on.
-	barred := func(o *job) bool {
+	blockedByStale := func(o *job) bool {
 		return slices.ContainsFunc(w.runs, func(r *attempt) bool {
 			return r.job.target == o.target && !r.answered && !slices.Contains(r.client.hand, r) && !isClosed(r.client.closed)
 		})
 	}
-	if barred(j) {
+	if blockedByStale(j) {
 		return behindLost
 	}
 	// A sidecar requeues the jobs that it has fetched for basic.get only once, even if the worker consumes by now.
@@ -255,7 +255,7 @@ func (w *world) idleExemption(j *job, idleFor time.Duration) *exemption {
 		// A quorum queue can deliver a later job first, which then waits for the earlier one.
 		reordered := o.counted >= 2 || w.queues[o.queue].single && o.cameBack > 0
 		outOfTurn := reordered && time.Since(o.delivered) <= idleTime && w.hasEarlierReady(o)
-		return outOfTurn || barred(o) || time.Since(w.busyAt[o.target]) <= idleTime
+		return outOfTurn || blockedByStale(o) || time.Since(w.busyAt[o.target]) <= idleTime
 	}
 	if j.messages[0].out != nil && !w.hasEarlierReady(j) || !slices.ContainsFunc(w.jobs, busyAhead) {
 		return nil

@@ -115,7 +115,7 @@ func (p *supervised) finishWith(jobs []job) {
 	p.awaitJobs(p.beside)
 }
 
-// runWithKeylessJob keeps a job without a key in hand. Meanwhile a run loses its lease, is given up, and goes on to write.
+// runWithKeylessJob keeps a job without a key at the worker. Meanwhile a run loses its lease, is given up, and goes on to write.
 func (p *supervised) runWithKeylessJob(of suggestion, unharmed []job) {
 	k := p.manualWorker()
 	keyless := k.take(withoutKey)
@@ -123,11 +123,11 @@ func (p *supervised) runWithKeylessJob(of suggestion, unharmed []job) {
 
 	lost := k.take(interrupted)
 	if p.revoke(lost) {
-		assert.True(p.t, k.write(interrupted) != nil || p.reportsUnfenced(of, interrupted), "a lost run that the worker still has is refused")
+		assert.True(p.t, k.write(interrupted) != nil || p.reportsUnfenced(of, interrupted), "a stale attempt that the worker still has is refused")
 		lost.finish()
 		if k.write(interrupted) == nil && !p.reportsUnfenced(of, interrupted) {
 			assert.Contains(p.t, sentencesOf(of), "an attempt that has lost its lease can write too, if the worker has acknowledged",
-				"the write of a lost run has passed beside a job without a key")
+				"the write of a stale attempt has passed beside a job without a key")
 		}
 	}
 	require.NoError(p.t, lost.channel.Close())
@@ -168,7 +168,7 @@ func (p *supervised) runWithPrivateQueue(of suggestion, unharmed []job) {
 	p.finishWith(unharmed)
 }
 
-// runWithEarlyTask lets a task go on after its acknowledgement, while `exec` restarts the worker: a job waits for a lost run.
+// runWithEarlyTask lets a task go on after its acknowledgement, while `exec` restarts the worker: a job waits for a stale attempt.
 func (p *supervised) runWithEarlyTask(unharmed []job) {
 	k := p.manualWorker()
 	k.take(withoutKey).finish()
@@ -177,7 +177,7 @@ func (p *supervised) runWithEarlyTask(unharmed []job) {
 
 	p.finishWith(unharmed)
 
-	// The jobs of a batch share their lease, so the successor may run together with the repetition of the lost job.
+	// The jobs of a batch share their lease, so the successor may run together with the repetition of the stale attempt.
 	if p.restarts > 0 || lost.lease != "" && !p.batches() {
 		assert.Contains(p.t, p.out.String(), "start\nspared", "the restart must leave the task to its pool")
 	}
@@ -208,7 +208,7 @@ func (p *supervised) runWithRestart(unharmed []job) {
 	p.finishWith(unharmed)
 }
 
-// runWithOutage fails the write of one job, just after a job without a key. Another job in hand writes nothing.
+// runWithOutage fails the write of one job, just after a job without a key. Another job at the worker writes nothing.
 func (p *supervised) runWithOutage(of suggestion, link *leasetest.Link, unharmed []job) {
 	k := p.manualWorker()
 	k.take(withoutKey).finish()
@@ -217,7 +217,7 @@ func (p *supervised) runWithOutage(of suggestion, link *leasetest.Link, unharmed
 	var other *manualJob
 	if !p.reportsUnfenced(of, interrupted) && !strings.Contains(of.text, "acquire: on_write") && !strings.Contains(of.text, "lease: in_hand") {
 		other = k.take(quiet)
-		p.t.Log("a second job is in hand during the outage")
+		p.t.Log("a second job is at the worker during the outage")
 	}
 
 	link.SetDown(true)

@@ -20,7 +20,7 @@ const (
 	sidecar = "fencerider@a"
 	// key is the fixed key of a.env.example. The job and the fenced document have that name, too.
 	key = "target-1"
-	// policy lets a write acquire its lease, so only the sidecar's memory of a lost job can refuse that job's write.
+	// policy lets a write acquire its lease, so only the sidecar's memory of a stale attempt can refuse that job's write.
 	policy = `version: 2
 defaults: {tenant_id: tenant, program_id: program, target_namespace: ns, actor_name: actor}
 rabbit: {acks: [{queue: "*", identity: {target_id: "{body.key}"}, acquire: on_delivery}]}

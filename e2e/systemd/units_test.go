@@ -38,7 +38,7 @@ func TestUnitsUnderSystemd(t *testing.T) {
 
 		checkQueueWorkerShutdown(t, p, func() {
 			p.signalSidecar("CONT")
-			p.ask("connect") // the job comes again, and has to wait for its lost run
+			p.ask("connect") // the job comes again, and has to wait for its stale attempt
 		})
 	})
 
@@ -62,7 +62,7 @@ func TestUnitsUnderSystemd(t *testing.T) {
 	})
 }
 
-// checkQueueWorkerShutdown restarts the sidecar of a worker that goes on with a lost job, and with other work.
+// checkQueueWorkerShutdown restarts the sidecar of a worker that goes on with a stale attempt, and with other work.
 func checkQueueWorkerShutdown(t *testing.T, p *pair, endSidecar func()) {
 	p.ask("linger")
 	p.takeJob()

@@ -71,7 +71,7 @@ func (s *cancellingSidecar) forceReleases(j jobs.Job) {
 	s.table.PollCancellationOfLease(j.Ref())
 }
 
-// cancelFirstAttempt returns a job in hand that has taken its request.
+// cancelFirstAttempt returns a job at the worker that has taken its request.
 func (s *cancellingSidecar) cancelFirstAttempt() (jobs.Job, *cancellation.Request) {
 	s.t.Helper()
 	j := s.delivers("1")
@@ -200,7 +200,7 @@ func TestCancelledJobHasNoRetry(t *testing.T) {
 			j.ScheduleRetry()
 			return j
 		},
-		"behind its lost run": func(s *cancellingSidecar) jobs.Job {
+		"behind its stale attempt": func(s *cancellingSidecar) jobs.Job {
 			j := s.delivers("1")
 			s.timeToLease(j)
 			s.ReleaseOnTimeout(j.Ref().LeaseID)
@@ -302,7 +302,7 @@ func TestJobThatIsNotRejectedReleasesItsCancelRequest(t *testing.T) {
 
 		assert.ErrorIs(t, s.awaitFor(s.redelivers("1"), tick), jobs.ErrCancelled)
 	})
-	runCancelling(t, "a staying job that is held back does not poll", func(t *testing.T, s *cancellingSidecar) {
+	runCancelling(t, "a deferred job that is held back does not poll", func(t *testing.T, s *cancellingSidecar) {
 		s.timeToLease(s.delivers("0"))
 		s.grantElsewhere("a")
 		s.operatorCancels(leaseclient.Ref{})
@@ -405,7 +405,7 @@ func TestStatusNamesOnlyJobsThatCanBeCancelled(t *testing.T) {
 		repeats bool
 	}{
 		"a first run":           {func(s *scriptedSidecar) { s.timeToLease(s.delivers("1")) }, "1", false},
-		"a second run":          {func(s *scriptedSidecar) { s.timeToLease(s.redelivers("1")) }, "1", true},
+		"a retry":               {func(s *scriptedSidecar) { s.timeToLease(s.redelivers("1")) }, "1", true},
 		"between two runs":      {func(s *scriptedSidecar) { s.redelivers("1") }, "1", true},
 		"before its first run":  {func(s *scriptedSidecar) { s.delivers("1") }, "", false},
 		"under a shared lease":  {func(s *scriptedSidecar) { s.timeToLease(s.addWith("a", shares)) }, "", false},

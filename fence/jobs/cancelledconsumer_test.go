@@ -15,7 +15,7 @@ func TestStoreKnowsThePositionsOfAConsumerBeforeItIsCancelled(t *testing.T) {
 		s.timeToLease(s.addWith(key, func(r *jobs.Request) { r.Digest, r.Channel, r.Queue = "1", channel, queue }))
 	}
 
-	runScripted(t, "also of its job in hand", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+	runScripted(t, "also of its job at the worker", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		inHandFrom(s, "a", 1, "jobs")
 		s.set(func() { s.slow = tick / 5 })
 

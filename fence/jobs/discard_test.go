@@ -12,18 +12,18 @@ func (s *scriptedSidecar) Ended(string) bool { return s.hasEnded }
 
 func (s *scriptedSidecar) discards(leaseID string, ended bool) bool {
 	s.hasEnded = ended
-	ref, withheld := s.table.ShouldDiscard(leaseID)
-	if withheld {
+	ref, isDiscarded := s.table.ShouldDiscard(leaseID)
+	if isDiscarded {
 		assert.Equal(s.t, leaseID, ref.LeaseID)
 	}
-	return withheld
+	return isDiscarded
 }
 
 func TestOnlyAStaleAttemptsLeaseIDDiscardsAMessage(t *testing.T) {
 	lose := func(s *scriptedSidecar, j jobs.Job) { s.ReleaseOnTimeout(j.Ref().LeaseID); advanceTime(tick) }
 	for name, c := range map[string]struct {
-		then            func(s *scriptedSidecar, j jobs.Job)
-		ended, withheld bool
+		then               func(s *scriptedSidecar, j jobs.Job)
+		ended, isDiscarded bool
 	}{
 		"a healthy run":                     {func(*scriptedSidecar, jobs.Job) {}, false, false},
 		"an end that no keeper has noticed": {func(*scriptedSidecar, jobs.Job) {}, true, true},
@@ -33,7 +33,7 @@ func TestOnlyAStaleAttemptsLeaseIDDiscardsAMessage(t *testing.T) {
 		"a run that is only repeated":       {func(_ *scriptedSidecar, j jobs.Job) { j.MarkForRetry(jobs.WriteRefused); j.ScheduleRetry() }, true, false},
 		"a lease that has just ended":       {func(s *scriptedSidecar, j jobs.Job) { s.ReleaseOnTimeout(j.Ref().LeaseID) }, true, true},
 		"a closed channel":                  {func(_ *scriptedSidecar, j jobs.Job) { j.Abandon() }, false, true},
-		"a lost job that is over":           {func(s *scriptedSidecar, j jobs.Job) { lose(s, j); j.RecordRequeue(); j.Complete() }, true, true},
+		"a stale attempt that is over":      {func(s *scriptedSidecar, j jobs.Job) { lose(s, j); j.RecordRequeue(); j.Complete() }, true, true},
 		"an ack that has still counted":     {func(s *scriptedSidecar, j jobs.Job) { lose(s, j); j.Complete() }, true, false},
 		"a job from the state file":         {func(s *scriptedSidecar, _ jobs.Job) { s.crash() }, false, false},
 	} {
@@ -43,7 +43,7 @@ func TestOnlyAStaleAttemptsLeaseIDDiscardsAMessage(t *testing.T) {
 
 			c.then(s, j)
 
-			assert.Equal(t, c.withheld, s.discards(lease, c.ended))
+			assert.Equal(t, c.isDiscarded, s.discards(lease, c.ended))
 		})
 	}
 	runScripted(t, "a shared lease", byIdentity, func(t *testing.T, s *scriptedSidecar) {

@@ -117,7 +117,7 @@ func TestRefusedWriteEndsInARetryARetryOrOneAlert(t *testing.T) {
 		{onWrite, "start a, start b, fail briefly, ack a, ack b", "a runs again, b runs again"},
 		{ofHand, "start a, fail briefly, ack a", "a runs again"},
 
-		// Lost jobs.
+		// Stale attempts.
 		{byKey, "start b, ack b, start a, name a, requeue a, fail as stale", "a runs again"},
 		{byKey, "start a, start b, lose a, fail as stale, ack a, ack b", "a runs again"},
 		{byKey, "start a, start keyless, lose a, fail as stale, ack a, ack keyless", "a runs again"},

@@ -45,8 +45,8 @@ func TestBusyKeyKeepsTheLongerLimitThatAJobHasNeeded(t *testing.T) {
 		assert.Equal(t, 3*hold, s.works("a", 0))
 	})
 	for name, before := range map[string]func(*scriptedSidecar){
-		"not after a quick second run": func(s *scriptedSidecar) { s.runsAfterTimeouts(1, short).Complete() },
-		"not after a run that hangs":   func(s *scriptedSidecar) { s.runsAfterTimeouts(1, 4*hold).Complete() },
+		"not after a quick retry":    func(s *scriptedSidecar) { s.runsAfterTimeouts(1, short).Complete() },
+		"not after a run that hangs": func(s *scriptedSidecar) { s.runsAfterTimeouts(1, 4*hold).Complete() },
 		"not when it has been idle": func(s *scriptedSidecar) {
 			s.runsAfterTimeouts(1, long).Complete()
 			advanceTime(hold + 2*time.Second)
@@ -99,7 +99,7 @@ func TestInheritedLimitDelaysOtherKeysOnlyBehindItsJob(t *testing.T) {
 
 		assert.Equal(t, 3*hold, timeLeft(s, other))
 	})
-	runScripted(t, "a second run passes its limit on to the jobs that it has delayed", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+	runScripted(t, "a retry passes its limit on to the jobs that it has delayed", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		second := s.runsAfterTimeouts(1, 2*hold)
 		nextLink := s.deliver("b")
 

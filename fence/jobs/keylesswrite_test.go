@@ -8,7 +8,7 @@ func TestStaleAttemptBlocksOtherKeysAfterAKeylessWrite(t *testing.T) {
 		s.deliver("a").Abandon()
 		s.grantElsewhere("a")
 		b := s.deliver("b")
-		s.want(!s.accepts("", "", false), "a write that may be the lost job's is refused")
+		s.want(!s.accepts("", "", false), "a write that may be the stale attempt's is refused")
 		b.Complete()
 		s.requireBlocked("b")
 	})

@@ -22,14 +22,14 @@ func TestWriteWithLeaseIDForAnotherKeyNeedsAHealthyJob(t *testing.T) {
 		assert.True(t, s.accepts("b", lease, onWrite))
 		assert.False(t, s.accepts("b", lease, !onWrite))
 	})
-	runScripted(t, "beside a lost job of that target", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+	runScripted(t, "beside a stale attempt of that target", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		lease := s.deliver("a").Ref().LeaseID
 		s.deliver("b").Abandon()
 
 		assert.True(t, s.accepts("b", lease, onWrite))
-		assert.False(t, s.accepts("b", "", onWrite), "a write that the lost job may have made")
+		assert.False(t, s.accepts("b", "", onWrite), "a write that the stale attempt may have made")
 	})
-	runScripted(t, "a lost job", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+	runScripted(t, "a stale attempt", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		lease := s.deliver("a").Ref().LeaseID
 		s.ReleaseOnTimeout(lease)
 
@@ -104,7 +104,7 @@ func TestAlertNamesAHungWorkerThatSendsItsLeaseIDs(t *testing.T) {
 		"a later job shows no sign of work": {func(s *scriptedSidecar, _ jobs.Job) { s.deliver("b") }, 1},
 		"no later job comes":                {func(*scriptedSidecar, jobs.Job) {}, 0},
 		"the later job writes":              {func(s *scriptedSidecar, _ jobs.Job) { s.accepts("b", s.deliver("b").Ref().LeaseID, false) }, 0},
-		"the lost job is acknowledged":      {func(s *scriptedSidecar, lost jobs.Job) { s.deliver("b"); lost.Complete() }, 0},
+		"the stale attempt is acknowledged": {func(s *scriptedSidecar, lost jobs.Job) { s.deliver("b"); lost.Complete() }, 0},
 		"the later job has another channel": {
 			func(s *scriptedSidecar, _ jobs.Job) {
 				s.timeToLease(s.addWith("b", func(r *jobs.Request) { r.Channel = 2 }))

@@ -64,15 +64,15 @@ func TestEachAttemptGetsOneRecord(t *testing.T) {
 				j.Complete()
 			}, "acknowledged j",
 		},
-		"a second run": {func(s *scriptedSidecar, j jobs.Job) {
+		"a retry": {func(s *scriptedSidecar, j jobs.Job) {
 			s.fails("a", "write")
 			j.RecordAck()
 			require.True(s.t, j.ScheduleRetry())
 			s.timeToLease(j)
 			acknowledges(j)
 		}, "repeated write_refused j; acknowledged j"},
-		"a lost result": {func(s *scriptedSidecar, j jobs.Job) { s.refusesBulk("b"); j.RecordReject(); j.Complete() }, "result_lost rejected j b"},
-		"two lost results": {
+		"a dropped result": {func(s *scriptedSidecar, j jobs.Job) { s.refusesBulk("b"); j.RecordReject(); j.Complete() }, "result_lost rejected j b"},
+		"two dropped results": {
 			func(s *scriptedSidecar, j jobs.Job) { s.refusesBulk("b"); s.refusesBulk("c"); acknowledges(j) },
 			"result_lost acknowledged j c; result_lost acknowledged j b",
 		},

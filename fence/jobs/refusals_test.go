@@ -17,7 +17,7 @@ func (s *scriptedSidecar) refuses(key, content string) {
 	s.table.WriteFailed(jobs.FailedWrite{Fault: jobs.Permanent, TargetID: key, Key: content})
 }
 
-// droppedKeys returns the target of each lost result in the log.
+// droppedKeys returns the target of each dropped result in the log.
 func (s *scriptedSidecar) droppedKeys() (all []string) {
 	for _, line := range s.logs.FilterMessageSnippet("a result is lost").All() {
 		all = append(all, fmt.Sprint(line.ContextMap()["target_id"]))

@@ -47,7 +47,7 @@ func TestFailedWriteForcesARetryUntilItIsCleared(t *testing.T) {
 		s.table.WriteFailed(jobs.FailedWrite{Key: "k", MayUse: func(id leaseclient.Identity) bool { return id.TargetID != "b" }})
 		s.want(a.NeedsRetry() && !b.NeedsRetry(), "the jobs of the write's worker are disturbed")
 	})
-	run(t, "a write of a lost job is no other job's", byIdentity, func(s *sidecar) {
+	run(t, "a write of a stale attempt is no other job's", byIdentity, func(s *sidecar) {
 		s.deliver("a").Abandon()
 		b := s.deliver("b")
 		s.fails("a", "k")
@@ -110,7 +110,7 @@ func TestStaleAttemptEndsWithItsProcess(t *testing.T) {
 }
 
 func TestPrefetchOfOneMeansOneJobOnAllQueues(t *testing.T) {
-	for name, namesLease := range map[string]bool{"in hand": false, "unless the worker names its lease": true} {
+	for name, namesLease := range map[string]bool{"at the worker": false, "unless the worker names its lease": true} {
 		run(t, name, atWorker, func(s *sidecar) {
 			s.prefetchOne = true
 			first := s.deliver("a")

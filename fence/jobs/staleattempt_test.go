@@ -23,7 +23,7 @@ func TestNoLocalRetryWhileLeaseHistoryIsUnknown(t *testing.T) {
 		for range 2 {
 			require.ErrorIs(t, s.awaitFor(j, tick), errOutage, "each attempt asks, and fails with the question")
 		}
-		assert.Equal(t, 1, s.grants("a"), "a lease was acquired that may overtake the lost job of another replica")
+		assert.Equal(t, 1, s.grants("a"), "a lease was acquired that may overtake the stale attempt of another replica")
 		assert.Contains(t, s.table.Status()[1].Detail, "failed to acquire the lease: "+string(leaseclient.CodeUnavailable), "the status")
 		s.latestOfOthers = nil
 		s.timeToLease(j)
@@ -48,7 +48,7 @@ func TestStaleAttemptTriggersTakeoverQuery(t *testing.T) {
 			questions int
 		}{{0, 1}, {time.Second - 1, 1}, {1, 2}} {
 			advanceTime(c.after)
-			require.Error(t, s.awaitFor(s.add("a"), 0), "the lost job bars its target")
+			require.Error(t, s.awaitFor(s.add("a"), 0), "the stale attempt blocks its target")
 			assert.Len(t, s.questions, c.questions, "the questions after another %v", c.after)
 		}
 	})
@@ -96,7 +96,7 @@ func TestLaterJobsFollowARetryOnlyIfTheStaleAttemptIsPresumedStopped(t *testing.
 			c.lose(s, s.deliver("a"))
 			again := s.deliver("a")
 			assert.Equal(t, "may still be running; the job was redelivered to the same worker", s.status("a").Detail,
-				"the status during the second run")
+				"the status during the retry")
 			again.Complete()
 			later, _ := s.try("a")
 			assert.Equal(t, c.follow, later != nil, "the worker gets the next job")
@@ -164,17 +164,17 @@ func TestWriteThatMayComeFromAStaleAttemptUsesItsLease(t *testing.T) {
 		_, err := s.table.Acquire(t.Context(), fence.PoolRequest{Identity: identity("revoked")})
 		assert.Equal(t, leaseclient.CodeLost, leaseclient.CodeOf(err), "a refusal")
 	})
-	runScripted(t, "beside that of the job in hand", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+	runScripted(t, "beside that of the job at the worker", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		a, b := s.deliver("a"), s.deliver("b")
 		a.Abandon()
 		b.Abandon()
-		assert.Equal(t, []leaseclient.Ref{a.Ref()}, s.table.RecordWriteAtWorker("", anyTarget), "one lost job is enough for the refusal")
+		assert.Equal(t, []leaseclient.Ref{a.Ref()}, s.table.RecordWriteAtWorker("", anyTarget), "one stale attempt is enough for the refusal")
 		assert.Equal(t, []leaseclient.Ref{b.Ref()}, s.table.RecordWriteAtWorker(b.Ref().LeaseID, anyTarget), "a write that names its lease")
 		c := s.deliver("c")
 		assert.Equal(t, []leaseclient.Ref{c.Ref()}, s.table.RecordWriteAtWorker("", onlyKey("c")), "a write that fits one job")
 		assert.False(t, c.NeedsRetry(), "that write disturbs its job")
 		assert.Equal(t, []leaseclient.Ref{c.Ref(), a.Ref(), b.Ref()}, s.table.RecordWriteAtWorker("", anyTarget), "a write that fits all")
-		assert.True(t, c.NeedsRetry(), "the refused write may be that of the job in hand")
+		assert.True(t, c.NeedsRetry(), "the refused write may be that of the job at the worker")
 	})
 	runScripted(t, "also when the job is overdue", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		a := s.deliver("a")
@@ -183,10 +183,10 @@ func TestWriteThatMayComeFromAStaleAttemptUsesItsLease(t *testing.T) {
 		b := s.deliver("b")
 		assert.Equal(t, []leaseclient.Ref{b.Ref(), a.Ref()}, s.table.RecordWriteAtWorker("", anyTarget), "the leases of the write")
 	})
-	runScripted(t, "but not without a lost job", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+	runScripted(t, "but not without a stale attempt", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		b, c := s.deliver("b"), s.deliver("c")
-		assert.Len(t, s.table.RecordWriteAtWorker("", anyTarget), 2, "the write fits two jobs in hand")
-		assert.False(t, b.NeedsRetry() || c.NeedsRetry(), "no lost job is the cause, so another run would not help")
+		assert.Len(t, s.table.RecordWriteAtWorker("", anyTarget), 2, "the write fits two jobs at the worker")
+		assert.False(t, b.NeedsRetry() || c.NeedsRetry(), "no stale attempt is the cause, so another run would not help")
 	})
 	const lastAlternative = `identity: {target_id: ["{doc.target}", "{in_hand}"]}`
 	for name, c := range map[string]struct {
@@ -199,13 +199,13 @@ func TestWriteThatMayComeFromAStaleAttemptUsesItsLease(t *testing.T) {
 			s.table.RecordWriteAtWorker("", c.fits)
 			a.Abandon()
 			_, err := s.try("c")
-			assert.Equal(t, c.bars, errors.Is(err, jobs.ErrBlockedByStaleAttempt), "the lost job bars other targets")
+			assert.Equal(t, c.bars, errors.Is(err, jobs.ErrBlockedByStaleAttempt), "the stale attempt blocks other targets")
 		})
 	}
 }
 
 func TestStaleAttemptBlocksOnlyItsOwnWorker(t *testing.T) {
-	runScripted(t, "in hand", atWorker, func(t *testing.T, s *scriptedSidecar) {
+	runScripted(t, "at the worker", atWorker, func(t *testing.T, s *scriptedSidecar) {
 		s.deliver("a").Abandon()
 		assert.Zero(t, s.timeToLease(s.addWith("b", func(r *jobs.Request) { r.MayUse = onlyKey("b") })), "the wait of another worker")
 	})
@@ -224,10 +224,10 @@ func TestWaitingJobStartsOnceAStaleAttemptStopsBlocking(t *testing.T) {
 			assert.Equal(t, jobs.Status{
 				State: jobs.Lost, Reason: jobs.ReasonStaleRunning, Identity: identity("a"), LeaseID: old.Ref().LeaseID,
 				Detail: "may still be running; later jobs are blocked until the worker acknowledges this job or is restarted",
-			}, s.status("a"), "the status of the lost job")
+			}, s.status("a"), "the status of the stale attempt")
 			result := s.awaits(s.addWith("b", func(r *jobs.Request) { r.NoPrefetch = false }))
 			s.table.RecordStopped("other", nil)
-			require.True(t, s.table.MayHaveRunningJob() && len(result) == 0, "the lost job is in the way")
+			require.True(t, s.table.MayHaveRunningJob() && len(result) == 0, "the stale attempt is in the way")
 			end(s, old)
 			advanceTime(0)
 			assert.Len(t, result, 1, "the job of the other target has its lease")
@@ -243,7 +243,7 @@ func TestJobThatItsWorkerHasStoppedEndsWithItsChannel(t *testing.T) {
 		assert.Equal(t, jobs.InHand, s.status("a").State, "the job can still be acknowledged")
 		j.Abandon()
 		assert.Len(t, s.table.Status(), 1, "the jobs that are left")
-		assert.True(t, s.table.MayHaveRunningJob(), "the other job is in hand")
+		assert.True(t, s.table.MayHaveRunningJob(), "the other job is at the worker")
 	})
 }
 
@@ -273,7 +273,7 @@ func TestSupervisedWorkerHasTimeToAckAStaleAttempt(t *testing.T) {
 		s.table.SetSupervised(true)
 		old := s.deliver("a")
 		s.grantElsewhere("a")
-		require.Error(t, s.awaitFor(s.add("a"), 0), "the lost job is in the way")
+		require.Error(t, s.awaitFor(s.add("a"), 0), "the stale attempt is in the way")
 		advanceTime(10*time.Second - 1)
 		assert.False(t, s.table.RestartDue(), "a restart within the time")
 		advanceTime(1)
@@ -347,7 +347,7 @@ func TestNextProcessKnowsEveryChangeOfAStaleAttempt(t *testing.T) {
 		s.timeToLease(s.addWith("a", func(r *jobs.Request) { r.Decision.StaleAttempt = policy.EndsWithChannel }))
 		j := s.deliver("b")
 		s.crash()
-		assert.Len(t, s.table.Status(), 1, "the lost jobs")
+		assert.Len(t, s.table.Status(), 1, "the stale attempts")
 		ref, _ := s.table.Held(identity("b"))
 		assert.Equal(t, j.Ref(), ref, "a late write presents the old lease")
 	})
@@ -399,7 +399,7 @@ func TestLocalRetryUnblocksOnlyWhatItMust(t *testing.T) {
 }
 
 func TestJobThatCannotStartHereKeepsNoLaterOneWaiting(t *testing.T) {
-	runScripted(t, "a lost job bars it", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+	runScripted(t, "a stale attempt blocks it", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		s.deliver("a").Abandon()
 		s.grantElsewhere("a")
 		s.awaits(s.add("a"))
@@ -497,7 +497,7 @@ func TestOnlyItsOwnMessageRetriesAJobOfTheStateFile(t *testing.T) {
 
 		assert.Equal(t, 1, s.grants("a"), "leases of the target")
 	})
-	runScripted(t, "the second run begins", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+	runScripted(t, "the retry begins", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		s.timeToLease(s.delivers("1"))
 		s.crash()
 

@@ -12,7 +12,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// promisedStopTime is the time in which the worker of these tests stops a lost run.
+// promisedStopTime is the time in which the worker of these tests stops a stale attempt.
 const promisedStopTime = 7 * time.Second
 
 // makeStaleWithStopDeadline breaks the channel of a run that its worker has promised to stop.
@@ -41,7 +41,7 @@ func TestRetryWaitsForAPromisedStop(t *testing.T) {
 
 			s.requireWaitsHere(second, promisedStopTime-time.Second)
 			assert.Equal(t, 1, s.grants("a"), "leases of the target")
-			assert.False(t, s.accepts("a", "", false), "the lost run writes")
+			assert.False(t, s.accepts("a", "", false), "the stale attempt writes")
 
 			s.table.RecordStopped(leaseID, nil)
 			assert.NoError(t, s.awaitFor(second, tick))
@@ -116,7 +116,7 @@ func TestStopDeadlineDelaysNoOtherJob(t *testing.T) {
 		s.makeStaleWithStopDeadline(promisedStopTime)
 
 		assert.Less(t, s.timeToLease(s.redelivers("1")), time.Second)
-		assert.False(t, s.accepts("a", "", false), "the lost run writes")
+		assert.False(t, s.accepts("a", "", false), "the stale attempt writes")
 	})
 	runScripted(t, "if it is another worker's", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		leaseID := s.makeStaleWithStopDeadline(0)

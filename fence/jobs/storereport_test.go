@@ -51,7 +51,7 @@ func TestOldestWaitingJobIsReported(t *testing.T) {
 		advanceTime(time.Second)
 		s.requireEvents("no job waits", "1.05s: no place")
 	})
-	runScripted(t, "at once behind a job in hand, but not behind a lost one", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+	runScripted(t, "at once behind a job at the worker, but not behind a lost one", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		s.deliver("a").Abandon()
 		s.timeToLease(s.delivers("1"))
 		s.requireEvents("the job gets its lease at once")

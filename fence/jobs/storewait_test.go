@@ -62,7 +62,7 @@ func TestWriteOfAJobWaitsForTheStore(t *testing.T) {
 		lost.Abandon()
 		s.deliver("b")
 		_, took = s.begins(lost.Ref(), storeIsDown)
-		assert.Zero(t, took, "the wait of a lost job")
+		assert.Zero(t, took, "the wait of a stale attempt")
 	})
 	runScripted(t, "and a lost reply is not forgotten", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		var once []bool
@@ -185,7 +185,7 @@ func TestMessageJustBehindAnAcknowledgementGetsALease(t *testing.T) {
 		s.deliver("a").Complete()
 		assert.Nil(t, s.table.AcquireForTrailingMessage(t.Context(), old.Ref(), time.Now(), errLost))
 	})
-	runScripted(t, "nor one under the latest lease while a lost run may be its author", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+	runScripted(t, "nor one under the latest lease while a stale attempt may be its author", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		s.deliver("a").Abandon()
 		again := s.deliver("a")
 		again.Complete()

@@ -17,7 +17,7 @@ func (s *scriptedSidecar) refusesPermanently(key, sentLeaseID string) {
 	s.table.WriteFailed(jobs.FailedWrite{Fault: jobs.Permanent, Key: "write", TargetID: key, Lock: id, Identity: id, SentLeaseID: sentLeaseID})
 }
 
-// blamed returns the ids of the jobs that the lost results name.
+// blamed returns the ids of the jobs that the dropped results name.
 func (s *scriptedSidecar) blamed() (ids []string) {
 	for _, r := range s.table.DroppedResults() {
 		for _, j := range r.Jobs {

@@ -65,7 +65,7 @@ func TestLeaseOfStarIntelHasNoPredecessorBehindOneThatWasNotAdopted(t *testing.T
 	adopts("")
 }
 
-// TestPredecessorAcrossARestart decides whether a lost job may be repeated at once, or must wait as if
+// TestPredecessorAcrossARestart decides whether a stale attempt may be repeated at once, or must wait as if
 // somebody else had had its target.
 func TestPredecessorAcrossARestart(t *testing.T) {
 	t.Parallel()

@@ -121,7 +121,7 @@ func TestHandoverEndsWithItsLease(t *testing.T) {
 	})
 }
 
-// staleAttempt is a worker's one lost job, which is in the way while due is set.
+// staleAttempt is a worker's one stale attempt, which is in the way while due is set.
 type staleAttempt struct{ due, supervised atomic.Bool }
 
 func (j *staleAttempt) MayHaveRunningJob() bool { return j.due.Load() }

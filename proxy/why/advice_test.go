@@ -19,7 +19,7 @@ func TestAdviceNamesTheCommandThatHelps(t *testing.T) {
 		"slow holder":      {Lock{Holder: &Holder{Lease: own}}, ";fencerider lease force-release lease_1 --token 7 --reason stuck;"},
 		"dead holder":      {Lock{Holder: &Holder{Lease: own, Unrenewed: true}}, ";"},
 		"another owner":    {Lock{Holder: &Holder{Lease: other}, Lost: []SidecarItem{{Who: other.Who}}}, ";"},
-		"lost jobs":        {Lock{Lost: []SidecarItem{{}, {}}, Waiting: []SidecarItem{{}}}, "fencerider begin;"},
+		"stale attempts":   {Lock{Lost: []SidecarItem{{}, {}}, Waiting: []SidecarItem{{}}}, "fencerider begin;"},
 		"with a library":   {Lock{Lost: []SidecarItem{{Reason: jobs.ReasonStaleFenced}}}, ""},
 		"stopping":         {Lock{Lost: []SidecarItem{{Reason: jobs.ReasonStaleStopping}}, Waiting: []SidecarItem{{}}}, ";"},
 		"restart planned":  {Lock{Lost: []SidecarItem{{Reason: jobs.ReasonStaleUntilRestart}}, Waiting: []SidecarItem{{}}}, ";"},

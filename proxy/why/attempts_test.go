@@ -13,7 +13,7 @@ import (
 	"github.com/starintel/fencerider/proxy/roster"
 )
 
-// lockWithOtherJobs returns the lock of a job in hand, whose sidecar also reports other items.
+// lockWithOtherJobs returns the lock of a job at the worker, whose sidecar also reports other items.
 func lockWithOtherJobs(restartable bool, others ...roster.Item) Lock {
 	own := roster.Item{Kind: roster.AtWorker, Identity: order7, Jobs: 1, Digest: "d1", LeaseID: "lease", Token: 5, Restartable: restartable}
 	return withReports(Lock{Holder: &Holder{Lease: Lease{Token: 5}}}, "me", append(others, own)...)

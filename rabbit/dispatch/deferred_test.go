@@ -25,7 +25,7 @@ func TestDeferredJobsOfAChannelAreBounded(t *testing.T) {
 
 	assert.Len(t, Of(o.ch).held.deferred, maxDeferred)
 	assert.Len(t, Of(o.ch).held.pendingRequeues, 1)
-	assert.Zero(t, o.HeldBytes(), "the memory of staying jobs")
+	assert.Zero(t, o.HeldBytes(), "the memory of deferred jobs")
 }
 
 func TestPollDoesNotWaitForAJobAtRiskWhereThatCouldBlockIt(t *testing.T) {
@@ -34,11 +34,11 @@ func TestPollDoesNotWaitForAJobAtRiskWhereThatCouldBlockIt(t *testing.T) {
 		play    func(*testLoop)
 		waits   bool
 	}{
-		"a job at risk":      {2 * maxWaitRequeues, func(*testLoop) {}, true},
-		"fewer returns":      {2*maxWaitRequeues - 1, func(*testLoop) {}, false},
-		"the longest wait":   {2 * maxWaitRequeues, func(o *testLoop) { o.pass(maxWait) }, false},
-		"a lost job":         {2 * maxWaitRequeues, func(o *testLoop) { o.answer("a1", jobs.ErrBlockedByStaleAttempt) }, false},
-		"a job in hand, too": {2 * maxWaitRequeues, func(o *testLoop) { o.consume("more", "c"); o.deliver("b1"); o.grant("b1") }, false},
+		"a job at risk":            {2 * maxWaitRequeues, func(*testLoop) {}, true},
+		"fewer returns":            {2*maxWaitRequeues - 1, func(*testLoop) {}, false},
+		"the longest wait":         {2 * maxWaitRequeues, func(o *testLoop) { o.pass(maxWait) }, false},
+		"a stale attempt":          {2 * maxWaitRequeues, func(o *testLoop) { o.answer("a1", jobs.ErrBlockedByStaleAttempt) }, false},
+		"a job at the worker, too": {2 * maxWaitRequeues, func(o *testLoop) { o.consume("more", "c"); o.deliver("b1"); o.grant("b1") }, false},
 	} {
 		o := newTestLoop(t)
 		o.get("jobs")

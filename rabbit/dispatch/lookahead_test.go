@@ -12,7 +12,7 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// startSpare are the lines of a spare consumer for a worker with a prefetch of one.
+// startSpare are the lines of a look-ahead consumer for a worker with a prefetch of one.
 var startSpare = []string{"broker: qos 1", "broker: consume jobs as spare", "broker: qos 1"}
 
 // withLookAhead returns an owner whose worker has a prefetch of one, and whose only job a1 waits for a busy target.
@@ -90,18 +90,18 @@ func (o *testLoop) requeued(limit int) {
 func TestCreditEndsWhenStaleAttemptsBlockTooManyKeys(t *testing.T) {
 	o := withLookAhead(t, 10)
 	for i, name := range []string{"b1", "c1", "d1", "e1"} {
-		require.True(t, o.hasLookAheadConsumer(), "credit with %d barred targets", i)
+		require.True(t, o.hasLookAheadConsumer(), "credit with %d blocked keys", i)
 		o.deliverLookAhead(name)
 		o.answer(name, jobs.ErrBlockedByStaleAttempt)
 	}
-	assert.False(t, o.hasLookAheadConsumer(), "credit with three more barred targets than the prefetch")
+	assert.False(t, o.hasLookAheadConsumer(), "credit with three more blocked keys than the prefetch")
 }
 
 func TestNoCreditWhileADeliveryArrives(t *testing.T) {
 	o := withLookAhead(t, 10)
 	frames := o.frames(message{name: "b1", consumer: o.spare})
 	o.broker(frames[0])
-	o.expect("the next spare consumer would come too early")
+	o.expect("the next look-ahead consumer would come too early")
 }
 
 func TestLookAheadDoublesAfterAPauseAndStartsAgainAfterAMinute(t *testing.T) {
@@ -149,10 +149,10 @@ func TestKeyBacklogIsRequeuedForAMissingJobOnlyWithoutALookAhead(t *testing.T) {
 		returns        int
 		served, leaves bool
 	}{
-		"a full prefetch":         {1, 1, false, true},
-		"room in the prefetch":    {2, 0, false, false},
-		"two counted returns":     {1, 2, false, false},
-		"a served spare consumer": {1, 0, true, false},
+		"a full prefetch":              {1, 1, false, true},
+		"room in the prefetch":         {2, 0, false, false},
+		"two counted returns":          {1, 2, false, false},
+		"a served look-ahead consumer": {1, 0, true, false},
 	} {
 		o := consuming(t, "jobs", consumerPrefetch(c.prefetch))
 		o.rule.LookAhead = 10

@@ -176,7 +176,7 @@ func (o *randomLoop) disruptJob() {
 	switch j := o.recentJob(); {
 	case j == nil:
 	case o.oneIn(2):
-		j.barred = !j.barred
+		j.blockedByStale = !j.blockedByStale
 	default:
 		o.LeaseLost(j.ref, false)
 		o.advance()

@@ -25,9 +25,9 @@ func TestJobMarkedForRetryIsRetriedWhateverTheWorkerAnswers(t *testing.T) {
 			assert.Equal(t, 4*held, o.JobBytes(), "nothing is kept beside them")
 			o.grant("a1")
 			o.expect("the broker hears nothing, and the later job waits", "await a1", "worker: a1 as 2 redelivered")
-			assert.Equal(t, "a1", string(o.body), "the body of the second run")
+			assert.Equal(t, "a1", string(o.body), "the body of the retry")
 			o.sendAnswer(ack(2))
-			o.expect("the second run ends the job", "broker: ack 1", "await a2")
+			o.expect("the retry ends the job", "broker: ack 1", "await a2")
 			o.expectCalls("a1", "HandOut", "Again", "HandOut", "Done")
 		})
 	}
@@ -40,7 +40,7 @@ func TestOnlyTheMarkedJobsOfAMultipleAckAreRetried(t *testing.T) {
 	o.jobs["a3"].MarkForRetry(jobs.WriteRefused)
 	o.sendAnswer(ackUpTo(4))
 	o.expect("no range includes them", "broker: ack up to 1", "broker: ack 4", "await a2")
-	assert.Equal(t, []string{"a2", "a3"}, o.drain(), "the order of the second runs")
+	assert.Equal(t, []string{"a2", "a3"}, o.drain(), "the order of the retries")
 }
 
 func TestJobMarkedForRetryAfterItsAnswerIsExcludedFromLaterMultipleAcks(t *testing.T) {

@@ -58,13 +58,13 @@
   to: 'case earlier == cancellation.Withdrawn:'
   package: fence/jobs
   test: TestJobWaitsWhileAnotherDeliveryHasItsRequest
-- rule: An equal message is no second run of a cancelled job.
+- rule: An equal message is no retry of a cancelled job.
   file: fence/jobs/cancel.go
   from: 'if l.state == stale && (l.Digest == "" || l.Digest == j.Digest) {'
   to: 'if l.state == stale && l.Digest == "" {'
   package: fence/jobs
   test: TestEqualMessageIsNoRetryOfACancelledJob
-- rule: The state file knows that a cancelled run has no second run.
+- rule: The state file knows that a cancelled run has no retry.
   file: fence/jobs/cancel.go
   from: 'l.localRetry = retried //'
   to: '_ = l.localRetry //'
@@ -142,7 +142,7 @@
   to: 'if false {'
   package: fence/jobs
   test: TestCancelledJobHasNoRetry
-- rule: A staying job that is held back does not poll.
+- rule: A deferred job that is held back does not poll.
   file: fence/jobs/cancel.go
   from: ' && !j.hasMovedOn("") && '
   to: ' && '

@@ -118,7 +118,7 @@
   to: 'minPadding'
   package: fence/state
   test: TestJobWriteSizeIsIndependentOfOtherJobs
-- rule: the state file says that a lost job was done again
+- rule: the state file says that a stale attempt was done again
   file: fence/jobs/stale.go
   from: "l.localRetry = retried\n\t\t\tl.t.file.changed(l)"
   to: 'l.localRetry = retried'

@@ -34,7 +34,7 @@
   to: 'all[i].stored = true'
   package: e2e
   test: TestLateResultDoesNotReplaceANewerOne
-- rule: a superseded write under the lease of a lost job stays a failure
+- rule: a superseded write under the lease of a stale attempt stays a failure
   file: couch/origin.go
   from: ' && req.leases.AttemptStateOf(x.write.Ref.LeaseID) != fence.StaleAttempt'
   to: ''

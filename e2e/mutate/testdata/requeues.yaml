@@ -40,7 +40,7 @@
   to: '_ = ch.Number'
   package: e2e/queuesim
   test: TestOnlyAlwaysFailingJobsReachMaxRequeues
-- rule: A requeue before a disconnect is not counted, although a staying job keeps the channel open at the broker.
+- rule: A requeue before a disconnect is not counted, although a deferred job keeps the channel open at the broker.
   file: rabbit/loop.go
   from: 'l.reportCloses()'
   to: '_ = l.reportCloses'

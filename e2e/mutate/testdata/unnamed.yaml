@@ -4,7 +4,7 @@
   to: 'if true {'
   package: e2e
   test: TestWorkThatOutlivesAStoppedAttemptWritesUnlessLeaseIDIsRequired
-- rule: a document of the job in hand needs its name
+- rule: a document of the job at the worker needs its name
   file: fence/policy/resolve.go
   from: 'LeaseIDRequiredBy: demandedBy,'
   to: ''
@@ -70,7 +70,7 @@
   to: 'if false {'
   package: e2e
   test: TestEveryKindOfMessageRequiresALeaseID
-- rule: a lost run's copy that borrows a lease does not double its job
+- rule: a stale attempt's copy that borrows a lease does not double its job
   file: rabbit/missingleaseid.go
   from: '!d.Borrows() || disposition != runs.Discarded'
   to: '!d.Borrows() || true'

@@ -1,4 +1,4 @@
-- rule: a transaction requeues the staying jobs
+- rule: a transaction requeues the deferred jobs
   file: rabbit/dispatch/deferred.go
   from: 'wire.BasicNack, true, ch.s.takeDeferred'
   to: 'wire.BasicNack, false, ch.s.takeDeferred'

@@ -70,7 +70,7 @@ def end_converter(**_: object) -> None:
 def work(task: Task, body: Body) -> None:
     global converter_user
     begun = Path(task.request.id)
-    if begun.exists():  # only in a scene has a second run something to do
+    if begun.exists():  # only in a scene has a retry something to do
         if os.environ.get('WORKER_SCENES'):
             scenes.run_again(vars(task.request))
         return

@@ -157,7 +157,7 @@ def poll(is_done: Callable[[], bool]) -> None:
 
 
 def run_again(headers: Mapping[str, object]) -> None:
-    """Holds the second run's lease for several writes of the first run's work."""
+    """Holds the retry's lease for several writes of the first run's work."""
     put(result('a', headers), {})
     time.sleep(5 * WRITE_PAUSE)
 

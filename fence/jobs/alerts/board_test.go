@@ -55,9 +55,9 @@ func (b *testBoard) pass(d time.Duration) {
 
 func TestWhenARefusalBecomesADroppedResult(t *testing.T) {
 	for story, lost := range map[string]int{
-		"refuse in hand":                                     0,
-		"refuse in hand, finish, finish":                     1,
-		"refuse in hand, accept, finish":                     0,
+		"refuse at the worker":                               0,
+		"refuse at the worker, finish, finish":               1,
+		"refuse at the worker, accept, finish":               0,
 		"refuse late for good, refuse late for good":         1,
 		"refuse late, 40 s":                                  0,
 		"refuse late, 40 s, 40 s":                            1,
@@ -80,7 +80,7 @@ func TestWhenARefusalBecomesADroppedResult(t *testing.T) {
 			noID := Write{Key: "k", Document: "db/", Temporary: true}
 			var inHand Refusals
 			steps := map[string]func(){
-				"refuse in hand":         func() { inHand.Add(NewLeasedRefusal(final, ship)) },
+				"refuse at the worker":   func() { inHand.Add(NewLeasedRefusal(final, ship)) },
 				"refuse late":            func() { b.AttributeToFinished(w, NewRefusal(w)) },
 				"refuse late for good":   func() { b.AttributeToFinished(final, NewRefusal(final)) },
 				"refuse for 1 and 2":     func() { b.AttributeToUnleased(NewRefusal(w), 2) },

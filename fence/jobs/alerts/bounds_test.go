@@ -21,7 +21,7 @@ func TestBoardIsBounded(t *testing.T) {
 
 		assert.Len(t, b.Hints(p), maxHints)
 	})
-	withBoard(t, "older lost results are only counted", func(t *testing.T, b *testBoard) {
+	withBoard(t, "older dropped results are only counted", func(t *testing.T, b *testBoard) {
 		for range MaxDroppedResults + 1 {
 			b.AttributeToFinished(Write{}, NewRefusal(Write{}))
 		}

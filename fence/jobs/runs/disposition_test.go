@@ -91,8 +91,8 @@ func TestEventOfALaterJobIsNoCopyOfAStaleAttempt(t *testing.T) {
 		message Message
 		dropped bool
 	}{
-		"the lost run may go on":         {func(*fixture, *Attempt) {}, event, true},
-		"the lost run has stopped":       {stops, event, false},
+		"the stale attempt may go on":    {func(*fixture, *Attempt) {}, event, true},
+		"the stale attempt has stopped":  {stops, event, false},
 		"a later job runs":               {runsLaterJob, event, false},
 		"a later job has just ended":     {func(s *fixture, _ *Attempt) { s.End(s.start("later", ship), Forwarded) }, event, false},
 		"a later job is lost, too":       {func(s *fixture, _ *Attempt) { s.start("later", ship); s.needsRerun["later"] = true }, event, true},

@@ -9,7 +9,7 @@ import (
 	"github.com/starintel/fencerider/fence/jobs"
 )
 
-// dropsReply sends a reply without an id to the queue answers, and reports whether it is withheld.
+// dropsReply sends a reply without an id to the queue answers, and reports whether it is discarded.
 func (s *fixture) dropsReply(text string) bool {
 	of := s.Find(Message{RoutingKey: "answers", Body: []byte(text)}, s.policy, nil)
 	if s.Disposition(of) == Discarded && s.IsRedundant(of) {
@@ -24,7 +24,7 @@ func TestReplyWithoutAnIDMayBeThatOfAnUnleasedJob(t *testing.T) {
 	s.start("L", Message{ReplyTo: "answers", Body: []byte(`{"url":"a"}`)})
 	s.needsRerun["L"], s.refused["L"] = true, true
 	s.StartUnleased(Message{ReplyTo: "elsewhere"})
-	assert.True(t, s.dropsReply("done"), "only the lost run has the address")
+	assert.True(t, s.dropsReply("done"), "only the stale attempt has the address")
 
 	end := s.StartUnleased(Message{ReplyTo: "answers"})
 	assert.False(t, s.dropsReply("done"), "during the other job")
@@ -58,6 +58,6 @@ func TestReplyWithoutAnIDAmongLeasedJobs(t *testing.T) {
 	assert.True(t, s.dropsReply("done"), "the acknowledged job has replied")
 
 	s.End(s.start("C", Message{ReplyTo: "answers", Body: []byte(`{"url":"c"}`)}), Forwarded)
-	assert.True(t, s.dropsReply(`{"url":"a","done":1}`), "it names the lost run's target")
+	assert.True(t, s.dropsReply(`{"url":"a","done":1}`), "it names the stale attempt's target")
 	assert.False(t, s.dropsReply("done"), "an acknowledged job has not replied")
 }

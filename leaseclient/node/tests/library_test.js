@@ -70,7 +70,7 @@ test('a source that cannot be read is an error', async () => {
   }
 })
 
-test('a lost job says why, and calls each callback once', async () => {
+test('a stale attempt says why, and calls each callback once', async () => {
   const lease = testing.lease()
   /** @type {string[]} */
   const calls = []
@@ -101,7 +101,7 @@ test('no callback runs after the job', async () => {
   assert.equal(calls, 0)
 })
 
-test('only a lost run that fails marks the headers for a retry', async () => {
+test('only a stale attempt that fails marks the headers for a retry', async () => {
   const lease = testing.lease()
   const headers = { ...lease.headers }
 

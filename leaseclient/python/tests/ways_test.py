@@ -1,4 +1,4 @@
-"""Does a lost task get LeaseLost and run its finally, however it was defined? Each way has its own process, as in the default pool."""
+"""Does a stale attempt get LeaseLost and run its finally, however it was defined? Each way has its own process, as in the default pool."""
 import multiprocessing
 import os
 import time

@@ -4,7 +4,7 @@
   to: 'return l.key != j.key && j.t'
   package: fence/jobs
   test: TestStaleAttemptBlocksLeasesUntilItEnds
-- rule: a lost job bars all targets where writes take the lease in hand
+- rule: a stale attempt blocks all targets where writes take the lease in hand
   file: fence/jobs/stale.go
   from: ' || t.opts.Policy().NeedsSingleKeyAtWorker()'
   to: ''
@@ -16,19 +16,19 @@
   to: "err := t.file.save(); false"
   package: fence/jobs
   test: TestJobIsNotDeliveredUnsaved
-- rule: a lost job is over when the worker acknowledges it
+- rule: a stale attempt is over when the worker acknowledges it
   file: fence/jobs/job.go
   from: "if j.state == over || j.ack == ackAbandoned {\n\t\treturn\n\t}\n\tj.checkLeaseLoss()"
   to: "if j.state >= stale {\n\t\treturn\n\t}\n\tj.checkLeaseLoss()"
   package: fence/jobs
   test: TestStaleAttemptOnAnOpenChannel
-- rule: a lost job is over when the worker says so
+- rule: a stale attempt is over when the worker says so
   file: fence/jobs/worker.go
   from: 't.endStaleAttempt(j, "the worker reported that the attempt stopped")'
   to: ''
   package: fence/jobs
   test: TestStaleAttemptBlocksLeasesUntilItEnds
-- rule: a lost job is over when the worker is a new one
+- rule: a stale attempt is over when the worker is a new one
   file: fence/jobs/worker.go
   from: 't.endStaleAttempt(j, "the worker was restarted")'
   to: '_ = j'
@@ -40,13 +40,13 @@
   to: 'false && j.Decision.StaleAttempt == policy.EndsWithChannel'
   package: fence/jobs
   test: TestStaleAttemptThatNeedsNoWait
-- rule: a lost job is over after the longest time of a job
+- rule: a stale attempt is over after the longest time of a job
   file: fence/jobs/table.go
   from: 'case j.ack == ackAbandoned:'
   to: 'case false:'
   package: fence/jobs
   test: TestStaleAttemptBlocksLeasesUntilItEnds
-- rule: a lost job on an open channel outlasts that time
+- rule: a stale attempt on an open channel outlasts that time
   file: fence/jobs/table.go
   from: 'case j.ack == ackAbandoned:'
   to: 'case true:'
@@ -58,13 +58,13 @@
   to: 'blocked'
   package: fence/jobs
   test: TestStaleAttemptIsRetriedWhileNobodyElseHadTheKey
-- rule: an old run writes under no lease after that of the second run
+- rule: an old run writes under no lease after that of the retry
   file: fence/jobs/stale.go
   from: '&& j.closedGracefully &&'
   to: "&&"
   package: fence/jobs
   test: TestStaleAttemptIsRetriedWhileNobodyElseHadTheKey
-- rule: a lost job bars other targets once a write names none
+- rule: a stale attempt blocks other targets once a write names none
   file: fence/jobs/stale.go
   from: ' || t.sawKeylessWrite'
   to: ''
@@ -100,13 +100,13 @@
   to: 'now + 100*maxStreak'
   package: fence/leases
   test: TestPoolAloneAtAKeyPausesOnceASecond
-- rule: a forgotten lease ends the row of a lost job
+- rule: a forgotten lease ends the row of a stale attempt
   file: fence/jobs/leasehistory.go
   from: "if l.state.leased() &&"
   to: "predecessor := predecessor\nif ref.Token <= l.ref.Token+1 {\npredecessor = l.history.lastLease\n}\nif l.state.leased() &&"
   package: fence/jobs
   test: TestStaleAttemptIsNotRetriedBehindAReplicaThatGotAForgottenToken
-- rule: the row of a lost job grows with each own lease
+- rule: the row of a stale attempt grows with each own lease
   file: fence/leases/keeper.go
   from: 'a.Lease.Ref(), a.Predecessor, u'
   to: 'a.Lease.Ref(), "", u'
@@ -124,7 +124,7 @@
   to: 'ended.fencing_token < r.fencing_token'
   package: leaseclient/valkeystore
   test: TestGrantNamesItsPredecessor
-- rule: a lost job is not repeated while the question about its target fails
+- rule: a stale attempt is not repeated while the question about its target fails
   file: fence/jobs/leasehistory.go
   from: "\t\tif err != nil {\n\t\t\treturn j.recordAcquireError(err)\n\t\t}\n"
   to: ""
@@ -148,7 +148,7 @@
   to: ""
   package: fence/jobs
   test: TestNextProcessKnowsEveryChangeOfAStaleAttempt
-- rule: the acknowledgement of a lost job stays behind the messages of its connection
+- rule: the acknowledgement of a stale attempt stays behind the messages of its connection
   file: rabbit/decide.go
   from: 'if endsStaleAttempt || '
   to: 'if false && endsStaleAttempt || '
@@ -184,13 +184,13 @@
   to: "return false && later && "
   package: fence/jobs
   test: TestAlertNamesAHungWorkerThatSendsItsLeaseIDs
-- rule: a lost run commits no transaction for another key
+- rule: a stale attempt commits no transaction for another key
   file: rabbit/tx.go
   from: 'p != nil && l.hasStaleLeaseID'
   to: 'p == nil && false && l.hasStaleLeaseID'
   package: e2e
   test: TestOpenTransactionLetsNoStaleAttemptWrite
-- rule: a lost run cannot name a lease that another write keeps
+- rule: a stale attempt cannot name a lease that another write keeps
   file: fence/leases/table.go
   from: 'l.usage.stale && !l.lost()'
   to: "false"
@@ -202,19 +202,19 @@
   to: ""
   package: fence/jobs
   test: TestOnlyItsOwnMessageRetriesAJobOfTheStateFile
-- rule: a second run waits for a promised stop
+- rule: a retry waits for a promised stop
   file: fence/jobs/stopdeadline.go
   from: "return couldUseLease && l.isStopping()"
   to: "return couldUseLease && l.isStopping() && false"
   package: fence/jobs
   test: TestRetryWaitsForAPromisedStop
-- rule: the time limit does not end a lost job that is stopping
+- rule: the time limit does not end a stale attempt that is stopping
   file: fence/jobs/table.go
   from: 'case j.ack == ackAbandoned && j.isStopping():'
   to: ""
   package: fence/jobs
   test: TestRetryWaitsForAPromisedStop
-- rule: a worker that is stopping a lost job in time is not restarted
+- rule: a worker that is stopping a stale attempt in time is not restarted
   file: fence/jobs/worker.go
   from: 'l.ack == ackAbandoned && !l.isStopping()'
   to: 'l.ack == ackAbandoned'
