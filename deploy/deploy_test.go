@@ -135,7 +135,7 @@ func TestShippedValkeySettingsMeetTheStoreRequirements(t *testing.T) {
 }
 
 func TestScriptsParse(t *testing.T) {
-	for _, f := range []string{"services.sh", "programs.sh", "go.sh", "test.sh", "check.sh", "demo/run.sh", "examples/worker.sh", "couchdb/setup.sh", "rabbitmq/setup.sh", "gate.sh", "plan.sh", "../.ci/run", "../.ci/night"} {
+	for _, f := range []string{"services.sh", "programs.sh", "go.sh", "test.sh", "check.sh", "demo/run.sh", "examples/worker.sh", "couchdb/setup.sh", "rabbitmq/setup.sh", "gate.sh", "plan.sh", "released.sh", "../.ci/run", "../.ci/night"} {
 		out, err := exec.Command("bash", "-n", f).CombinedOutput()
 		assert.NoError(t, err, "%s: %s", f, out)
 	}

@@ -16,7 +16,7 @@ gate() {
   # No test with a lease must wait behind a compiler.
   stage "the sidecar with and without the fence"
   GOGC=400 GOMEMLIMIT=1GiB planned_tests 1 1 '' gate builds
-  aside compile_ahead
+  in_background compile_ahead
   ahead=$!
 
   stage "models and long tables"
@@ -40,7 +40,7 @@ gate() {
   GOFLAGS="$GOFLAGS -race" GOGC=400 GOMEMLIMIT=1GiB go list -export -test -deps "${concurrent[@]}" >/dev/null
   GOFLAGS="$GOFLAGS -race" planned_tests 4 4 "$(single_tests gate 'tables|models|slow' | paste -sd'|')" again race
 
-  stage "the test of each planted bug has passed, and so has each subtest that the plan names"
+  stage "the test of each mutant has passed, and so has each subtest that the plan names"
   read_results "$indexes_of_ci"
   left=".ci/night: the other scenarios, clients, frameworks and pages, the race detector in real sidecars,"
   left+=" the searches under random faults, fuzzing, and the programs of the latest release"

@@ -14,7 +14,7 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 )
 
-// allowed lists the rooms that each room may import.
+// allowed lists the top-level packages that each top-level package may import.
 var allowed = map[string][]string{
 	"cmd":         {"config", "deploy", "proxy", "couch", "rabbit", "fence", "leaseclient"},
 	"config":      {"fence"},
@@ -69,11 +69,11 @@ func TestImportsFollowLayering(t *testing.T) {
 		from := topLevelPackage(p.ImportPath)
 		may, known := allowed[from]
 		if !known {
-			t.Errorf("%s is in no room that is planned", p.ImportPath)
+			t.Errorf("%s is in no top-level package that allowed lists", p.ImportPath)
 			continue
 		}
 		if p.ImportPath == harness.Module+"e2e/harness" {
-			continue // test code, which no other room may import
+			continue // test code, which no other package may import
 		}
 
 		// Only programs choose a store: the sidecar, and the one that measures the store alone.

@@ -102,7 +102,7 @@ func planProblems(rows []planRow, tests []declaredTest) (faults []string) {
 		case !slices.ContainsFunc(tests, row.matches):
 			faults = append(faults, row.String()+" matches no test")
 		case row.stage == "night" && !row.hasReason:
-			faults = append(faults, row.String()+" has no reason for the night")
+			faults = append(faults, row.String()+" has no reason to run only nightly")
 		}
 	}
 
@@ -161,7 +161,7 @@ func TestEachPlannedSubtestHasPassed(t *testing.T) {
 	t.Parallel()
 	events, isRecorded := harness.RecordedEvents(t)
 	if !isRecorded {
-		// Only a plain `go test` comes here. CI and the night run this test last, with the results.
+		// Only a plain `go test` comes here. The pre-merge and nightly tests run this test last, with the results.
 		t.Skip("this test reads the results of the others: run `make test-gate`")
 	}
 
@@ -227,7 +227,7 @@ func TestPlanProblemsAreFound(t *testing.T) {
 		"e2e:TestSim matches no test",
 		"e2e:TestPlanned cannot run in the part gate szenarios",
 		"fence cannot run in the part gate celery",
-		"e2e/sim/a_test.go has no reason for the night",
+		"e2e/sim/a_test.go has no reason to run only nightly",
 		"e2e/new_test.go has no row",
 		"e2e/sim/a_test.go has several rows",
 	}, planProblems(rows, tests))

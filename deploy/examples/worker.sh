@@ -3,7 +3,7 @@
 #
 #     fencerider exec -- deploy/examples/worker.sh
 #
-# Or beside `fencerider run`, with `fencerider follow` in place of `fencerider exec`. The worker needs curl, jq and
+# Or alongside `fencerider run`, with `fencerider follow` in place of `fencerider exec`. The worker needs curl, jq and
 # OpenBSD's nc. It exits with 5 when the lease is lost, and with 0 after a SIGTERM.
 set -uo pipefail
 

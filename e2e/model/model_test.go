@@ -163,7 +163,7 @@ func TestEachRuleHasCodeAndMutant(t *testing.T) {
 
 	for _, r := range rules {
 		i := slices.IndexFunc(bugs, func(b bug) bool { return b.Rule == r.bug })
-		require.NotEqual(t, -1, i, "%s: no planted bug %q", r.name, r.bug)
+		require.NotEqual(t, -1, i, "%s: no injected bug %q", r.name, r.bug)
 		file := bugs[i].File
 		assert.True(t, filepath.Base(file) == r.code || strings.Contains(read(t, file), " "+r.code+"("), "%s has no %s", file, r.code)
 		assert.Regexp(t, `\b`+strings.TrimPrefix(r.name, "WITHOUT_")+`\b`, read(t, file), "a comment in %s must name the rule", file)

@@ -28,7 +28,7 @@ type bug struct {
 	OwnBuild bool `yaml:"own_build"`
 }
 
-// eachBug runs a subtest ROOM/RULE for each bug.
+// eachBug runs a subtest FILE/RULE for each bug.
 func eachBug(t *testing.T, f func(*testing.T, bug)) {
 	t.Helper()
 	for _, list := range bugLists(t) {

@@ -22,9 +22,9 @@ const storeFolder = "leaseclient/valkeystore/"
 // scriptChooser stands in for the embedded scripts. It has the variable that chooses a bug, and a table of the bugs, to fill in.
 const scriptChooser = `package valkeystore
 import ("bytes"; "embed"; "os")
-type plantedScripts struct{ embed.FS }
-var scriptFiles, chosenScriptBug = plantedScripts{embeddedScripts}, os.Getenv(%q)
-func (p plantedScripts) ReadFile(name string) ([]byte, error) {
+type mutatedScripts struct{ embed.FS }
+var scriptFiles, chosenScriptBug = mutatedScripts{embeddedScripts}, os.Getenv(%q)
+func (p mutatedScripts) ReadFile(name string) ([]byte, error) {
 	text, err := p.FS.ReadFile(name)
 	if bug := scriptBugs[chosenScriptBug]; bug[0] == name {
 		text = bytes.Replace(text, []byte(bug[1]), []byte(bug[2]), 1)

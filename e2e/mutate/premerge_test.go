@@ -11,11 +11,11 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 )
 
-// TestEachBugsTestHasPassed keeps the test of each planted bug among those that a change must pass.
+// TestEachBugsTestHasPassed keeps the test of each mutant among those that a change must pass.
 func TestEachBugsTestHasPassed(t *testing.T) {
 	results := harness.Results(t)
 	if results == nil {
-		// Only a plain `go test` comes here. CI and the night run this test last, with the results.
+		// Only a plain `go test` comes here. The pre-merge and nightly tests run this test last, with the results.
 		t.Skip("this test reads the results of the others: run `make test-gate`")
 	}
 	unmet := strings.Fields(os.Getenv("FENCERIDER_TEST_UNMET"))

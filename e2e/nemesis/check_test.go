@@ -452,7 +452,7 @@ func validHistory() *history {
 	}
 }
 
-// TestCheckersFindWhatIsPlanted plants one violation at a time. The checker for that violation
+// TestCheckersFindWhatIsPlanted injects one violation at a time. The checker for that violation
 // must find it, and no checker may find anything in a sound history.
 func TestCheckersFindWhatIsPlanted(t *testing.T) {
 	t.Parallel()
@@ -463,7 +463,7 @@ func TestCheckersFindWhatIsPlanted(t *testing.T) {
 	}
 	for name, p := range map[string]struct {
 		checker int
-		plant   func(h *history)
+		inject  func(h *history)
 	}{
 		"a token is given out twice":                   {0, func(h *history) { h.Grants[1].Token = 1 }},
 		"a token is given out twice, unseen":           {0, func(h *history) { h.Leases = append(h.Leases, ended{"t", "l9", 2, 150, 160, false, false}) }},
@@ -496,7 +496,7 @@ func TestCheckersFindWhatIsPlanted(t *testing.T) {
 		}},
 	} {
 		h := validHistory()
-		p.plant(h)
+		p.inject(h)
 		if len(checkers[p.checker].find(h)) == 0 {
 			t.Errorf("%s: not found by %q", name, checkers[p.checker].name)
 		}

@@ -104,7 +104,7 @@ func TestCheckersOfJobsFindWhatIsPlanted(t *testing.T) {
 	old, successor := jobAttempt{"a", "t", "job", "run 1"}, jobAttempt{"b", "t", "job", "run 2"}
 	for name, c := range map[string]struct {
 		checker string
-		plant   func(*jobHistory)
+		inject  func(*jobHistory)
 	}{
 		"nothing":                   {"", func(*jobHistory) {}},
 		"a later lease":             {"no stale result", func(h *jobHistory) { h.writes[0].token = 3 }},
@@ -121,7 +121,7 @@ func TestCheckersOfJobsFindWhatIsPlanted(t *testing.T) {
 		for _, step := range jobResults {
 			h.writes = append(h.writes, jobWrite{successor, step, "t", 2})
 		}
-		c.plant(h)
+		c.inject(h)
 		for checker, check := range jobCheckers {
 			if found := check(h); (len(found) > 0) != (checker == c.checker) {
 				t.Errorf("%s: %q finds %q", name, checker, found)

@@ -20,6 +20,6 @@
 //     appended field.
 //   - Setting fields is idempotent, byte for byte. Setting fields and then removing them produces
 //     the same bytes as only removing them. Fuzz tests check both properties.
-//   - The standard library's experimental JSON v2 package could do the scanning, but it needs a
-//     build flag. By default it also refuses duplicate names, which CouchDB accepts.
+//   - The standard library's encoding/json/jsontext could do the scanning, but parsing and stamping
+//     a document would take more than twice the CPU time.
 package jsonedit

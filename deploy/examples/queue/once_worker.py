@@ -32,7 +32,7 @@ def announce(channel: BlockingChannel, target_id: str, job_id: str) -> None:
 
 def work(channel: BlockingChannel, method: pika.spec.Basic.Deliver, job: pika.BasicProperties, body: bytes) -> None:
     if not job.message_id:
-        raise ValueError('the job has no message id, so a second run could not be recognized')
+        raise ValueError('the job has no message ID, so a retry could not be recognized')
     target_id = json.loads(body)['target_id']
     try:
         count_once(target_id, job.message_id)

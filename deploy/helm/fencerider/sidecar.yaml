@@ -73,7 +73,7 @@ worker:
     - {name: AMQP_URL, value: "amqp://127.0.0.1:5672"}
     - {name: FENCERIDER_EVENTS_SOCKET, value: /run/fencerider/events.sock}
     - {name: FENCERIDER_CONTROL_SOCKET, value: /run/fencerider/control.sock}
-  # The sidecar answers these probes. By them the kubelet restarts a worker after a lost lease or a lost job.
+  # The sidecar answers these probes. By them the kubelet restarts a worker after a lost lease or a stale attempt.
   startupProbe:
     httpGet:
       path: /worker/startupz
