@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"encoding/base64"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -23,6 +24,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/proxy/control"
 )
 
 const mib = 1 << 20
@@ -246,7 +248,11 @@ rabbit: {acks: [{queue: %s, identity: {target_id: "{header.target}"}, acquire: o
 		job := amqp091.Publishing{MessageId: id, Headers: amqp091.Table{"target": "one"}, Body: bodyOf(id)}
 		require.NoError(t, w.Channel.Publish("", w.Queue, false, false, job))
 	}
-	leasetest.Eventually(t, "the sidecar has all jobs", func() bool { return strings.Count(s.StatusJSON(t), `"queue":`) == cap(jobs) })
+	leasetest.Eventually(t, "the sidecar has all jobs", func() bool {
+		var status control.Status
+		require.NoError(t, json.Unmarshal([]byte(s.StatusJSON(t)), &status))
+		return len(status.Jobs) == cap(jobs)
+	})
 	for range cap(jobs) {
 		job := harness.Receive(t, "a worker gets a job", jobs)
 		if !bytes.Equal(job.Body, bodyOf(job.MessageId)) || job.Redelivered || job.Ack(false) != nil {
