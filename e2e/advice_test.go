@@ -56,7 +56,7 @@ func TestAdviceForAWrongAddress(t *testing.T) {
 		"valkey without TLS":   {"VALKEY", withSchemeAndHost(w.Valkey, "valkeys", w.Valkey.Host), "does not speak TLS", "use valkey://"},
 		"valkey with TLS":      {"VALKEY", withSchemeAndHost(w.Valkey, "valkey", withTLS(w.Valkey)), "expects TLS", "use valkeys://"},
 		"valkey's CA":          {"VALKEY", withSchemeAndHost(w.Valkey, "valkeys", withTLS(w.Valkey)), "not trusted", "FENCERIDER_VALKEY_CA_FILE"},
-		"valkey's password":    {"VALKEY", withCredentials(w.Valkey, "nobody", "wrong-password"), "refused the username or password", "_PASSWORD"},
+		"valkey's password":    {"VALKEY", harness.WithCredentials(w.Valkey, "nobody", "wrong-password"), "refused the username or password", "_PASSWORD"},
 		"couchdb without TLS":  {"COUCHDB", withSchemeAndHost(w.Couch, "https", w.Couch.Host), "does not speak TLS", "use http://"},
 		"couchdb with TLS":     {"COUCHDB", withSchemeAndHost(w.Couch, "http", withTLS(w.Couch)), "expects TLS", "use https://"},
 		"couchdb's CA":         {"COUCHDB", withSchemeAndHost(w.Couch, "https", withTLS(w.Couch)), "not trusted", "FENCERIDER_COUCHDB_CA_FILE"},
@@ -70,9 +70,9 @@ func TestAdviceForAWrongAddress(t *testing.T) {
 			t.Parallel()
 			setting := "FENCERIDER_" + tc.server + "_URL=" + tc.url
 			s := w.Start("guarded", setting)
-			by, _ := doctor(w, []string{setting})
+			by, _ := harness.Doctor(w, []string{setting})
 			check := map[string]string{"VALKEY": "lease store", "COUCHDB": "couchdb", "AMQP": "rabbitmq"}[tc.server]
-			assertFinding(t, by, check+": reach", "failed", tc.cause, tc.remedy)
+			harness.AssertFinding(t, by, check+": reach", "failed", tc.cause, tc.remedy)
 			waitForLogs(t, s, tc.cause, tc.remedy)
 			args := []string{"dev", "--", "true"}
 			if tc.server == "VALKEY" {
@@ -84,14 +84,14 @@ func TestAdviceForAWrongAddress(t *testing.T) {
 			assert.Contains(t, said, tc.remedy)
 		})
 	}
-	by, _ := doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + w.Couch.JoinPath(w.DB).String(), "FENCERIDER_REGISTRY_URL=" + gateway.URL})
-	assertFinding(t, by, "couchdb: reach", "failed", "root of a CouchDB", "must not include a database name")
-	assertFinding(t, by, "registry", "failed", "returned HTTP 502", "a proxy cannot reach it")
-	by, _ = doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + w.Couch.JoinPath(w.DB+"-missing").String()})
-	assertFinding(t, by, "couchdb: reach", "failed", "root of a CouchDB", "must not include a database name")
-	by, _ = doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + fakeCouchDB(t, map[string]string{"/_session": `{"userCtx":{"name":"sidecar"}}`})})
-	assertFinding(t, by, "couchdb: login", "ok", "as sidecar", "") // behind a gateway that hides the root
-	s := w.Start("guarded", "FENCERIDER_AMQP_URL="+withCredentials(w.AMQP, "nobody", "wrong-password"), "FENCERIDER_AMQP_LOGIN=sidecar")
+	by, _ := harness.Doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + w.Couch.JoinPath(w.DB).String(), "FENCERIDER_REGISTRY_URL=" + gateway.URL})
+	harness.AssertFinding(t, by, "couchdb: reach", "failed", "root of a CouchDB", "must not include a database name")
+	harness.AssertFinding(t, by, "registry", "failed", "returned HTTP 502", "a proxy cannot reach it")
+	by, _ = harness.Doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + w.Couch.JoinPath(w.DB+"-missing").String()})
+	harness.AssertFinding(t, by, "couchdb: reach", "failed", "root of a CouchDB", "must not include a database name")
+	by, _ = harness.Doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + harness.FakeCouchDB(t, map[string]string{"/_session": `{"userCtx":{"name":"sidecar"}}`})})
+	harness.AssertFinding(t, by, "couchdb: login", "ok", "as sidecar", "") // behind a gateway that hides the root
+	s := w.Start("guarded", "FENCERIDER_AMQP_URL="+harness.WithCredentials(w.AMQP, "nobody", "wrong-password"), "FENCERIDER_AMQP_LOGIN=sidecar")
 	waitForLogs(t, s, "not ready", "password is wrong", "FENCERIDER_AMQP_PASSWORD")
 }
 
@@ -115,8 +115,8 @@ func TestAdviceFitsTheStateOfTheLeaseStore(t *testing.T) {
 			store.Start()
 			w := store.World()
 			store.Do(tc.command...)
-			by, _ := doctor(w, nil)
-			assertFinding(t, by, "lease store: namespace "+w.Namespace, "failed", tc.cause, tc.remedy)
+			by, _ := harness.Doctor(w, nil)
+			harness.AssertFinding(t, by, "lease store: namespace "+w.Namespace, "failed", tc.cause, tc.remedy)
 			waitForLogs(t, w.Start("guarded"), tc.cause, tc.remedy)
 		})
 	}
@@ -127,14 +127,14 @@ func TestDoctorKnowsWhatARestartUndoes(t *testing.T) {
 	const check = "lease store: restart"
 	store := harness.NewStore(t)
 	w := store.World()
-	by, _ := doctor(w, nil)
-	assertFinding(t, by, check, "ok", "same arguments", "")
+	by, _ := harness.Doctor(w, nil)
+	harness.AssertFinding(t, by, check, "ok", "same arguments", "")
 	store.Do("ACL", "SETUSER", "fencerider", "on")
-	by, _ = doctor(w, nil)
-	assertFinding(t, by, check, "warning", "no configuration file", "command line")
+	by, _ = harness.Doctor(w, nil)
+	harness.AssertFinding(t, by, check, "warning", "no configuration file", "command line")
 	assert.Error(t, store.Try("CONFIG", "REWRITE"))
-	by, _ = doctor(w, nil)
-	assertFinding(t, by, check, "failed", "CONFIG REWRITE has failed", "with a writable configuration file")
+	by, _ = harness.Doctor(w, nil)
+	harness.AssertFinding(t, by, check, "failed", "CONFIG REWRITE has failed", "with a writable configuration file")
 
 	store.Kill()
 	file := filepath.Join(store.Dir, "valkey.conf")
@@ -142,25 +142,25 @@ func TestDoctorKnowsWhatARestartUndoes(t *testing.T) {
 	store.Args = append([]string{file}, store.Args...)
 	store.Start()
 	store.Do("ACL", "SETUSER", "fencerider", "on")
-	by, _ = doctor(w, nil)
-	assertFinding(t, by, check, "ok", "only after ACL SAVE", "")
+	by, _ = harness.Doctor(w, nil)
+	harness.AssertFinding(t, by, check, "ok", "only after ACL SAVE", "")
 	store.Do("CONFIG", "SET", "maxmemory", "1gb")
-	by, _ = doctor(w, nil)
-	assertFinding(t, by, check, "not checked", "could not determine whether", "CONFIG REWRITE")
+	by, _ = harness.Doctor(w, nil)
+	harness.AssertFinding(t, by, check, "not checked", "could not determine whether", "CONFIG REWRITE")
 	store.Do("CONFIG", "REWRITE")
-	by, _ = doctor(w, nil)
-	assert.Equal(t, finding{Check: check, State: "ok", Found: "data, settings and users survive a restart"}, by[check])
+	by, _ = harness.Doctor(w, nil)
+	assert.Equal(t, harness.Finding{Check: check, State: "ok", Found: "data, settings and users survive a restart"}, by[check])
 }
 
 func TestPendingUpgradeIsReported(t *testing.T) {
 	t.Parallel()
 	w := harness.NewStore(t).WorldWithFormat(2)
-	by, _ := doctor(w, nil)
-	assertFinding(t, by, "lease store: format", "warning", "older format", "fencerider upgrade")
+	by, _ := harness.Doctor(w, nil)
+	harness.AssertFinding(t, by, "lease store: format", "warning", "older format", "fencerider upgrade")
 	waitForLogs(t, w.Start("guarded"), "older format", "fencerider upgrade")
 	harness.MustRun(t, w.Command(nil, "upgrade"))
-	by, _ = doctor(w, nil)
-	assertFinding(t, by, "lease store: format", "ok", "latest", "")
+	by, _ = harness.Doctor(w, nil)
+	harness.AssertFinding(t, by, "lease store: format", "ok", "latest", "")
 }
 
 func TestDoctorNamesWhatThePolicyMisspells(t *testing.T) {
@@ -179,7 +179,7 @@ rabbit:
   acks: [{queue: QUEUE-typo, identity: {target_id: x}}, {queue: QUEUE, identity: {target_id: x}}, {queue: "other*", fence: off}]
 `))
 	for range 2 { // the first run has created nothing
-		by, _ := doctor(w, nil)
+		by, _ := harness.Doctor(w, nil)
 		got := map[string]string{}
 		for check, f := range by {
 			if strings.HasPrefix(check, "rabbitmq: queue ") || strings.HasPrefix(check, "rabbitmq: exchange ") || strings.HasPrefix(check, "couchdb: database ") {

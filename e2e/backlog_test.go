@@ -28,17 +28,17 @@ func TestSidecarsShowsTheBacklogOfEachJobQueue(t *testing.T) {
 	asked.WaitReady()
 	require.NoError(t, w.Channel.Publish("", queue, false, false, amqp091.Publishing{Body: []byte("no key")}))
 	for n := range 20 {
-		sendJob(w, "order-"+strconv.Itoa(n), "")
+		harness.SendJob(w, "order-"+strconv.Itoa(n), "")
 	}
 
-	waitForCommandOutput(asked, "sidecars", queue+" / 21 0 0 unknown")
-	findings, _ := doctor(w, nil)
+	harness.WaitForCommandOutput(asked, "sidecars", queue+" / 21 0 0 unknown")
+	findings, _ := harness.Doctor(w, nil)
 	assert.Equal(t, "exists, with 21 ready messages", findings["rabbitmq: queue "+queue].Found)
 
-	ch, _ := startConsumer(s, queue, 4)
-	waitForCommandOutput(asked, "sidecars", queue+" / 17 0 4")
+	ch, _ := harness.StartConsumer(s, queue, 4)
+	harness.WaitForCommandOutput(asked, "sidecars", queue+" / 17 0 4")
 	var o why.Overview
-	_, out := runSocketCommand(asked, "sidecars --json")
+	_, out := harness.RunSocketCommand(asked, "sidecars --json")
 	require.NoError(t, json.Unmarshal([]byte(out), &o), out)
 	require.Len(t, o.Backlogs, 1)
 	assert.NotEmpty(t, o.Backlogs[0].DeadLetteredProblem)
@@ -46,13 +46,13 @@ func TestSidecarsShowsTheBacklogOfEachJobQueue(t *testing.T) {
 	assert.Equal(t, []why.Backlog{{Queue: queue, VHost: "/", ReadyCount: why.ReadyCount{Ready: new(17)}, AtWorkers: 4}}, o.Backlogs)
 
 	release := link.HoldReplies()
-	waitForCommandOutput(asked, "sidecars", queue+" / unknown 0 4", "RabbitMQ is unreachable")
+	harness.WaitForCommandOutput(asked, "sidecars", queue+" / unknown 0 4", "RabbitMQ is unreachable")
 	release()
 
 	require.NoError(t, ch.Close())
 	_, err := w.Channel.QueueDelete(queue, false, false, false)
 	require.NoError(t, err)
-	waitForCommandOutput(asked, "sidecars", queue+" / unknown 0 0", "the queue doesn't exist")
+	harness.WaitForCommandOutput(asked, "sidecars", queue+" / unknown 0 0", "the queue doesn't exist")
 }
 
 func TestBacklogIsCountedInTheWorkersVirtualHost(t *testing.T) {
@@ -72,14 +72,14 @@ func TestBacklogIsCountedInTheWorkersVirtualHost(t *testing.T) {
 	for range 3 {
 		require.NoError(t, shop.Publish("", queue, false, false, amqp091.Publishing{Headers: amqp091.Table{"target": "order-7"}}))
 	}
-	sendJob(w, "order-8", "in the sidecar's own virtual host")
+	harness.SendJob(w, "order-8", "in the sidecar's own virtual host")
 	s := w.Start("plain")
 	s.WaitReady()
 
 	_, err = channelIn(t, url.URL{Scheme: "amqp", User: w.AMQP.User, Host: s.AMQP}, vhost).Consume(queue, "", false, false, false, false, nil)
 	require.NoError(t, err)
 
-	waitForCommandOutput(s, "sidecars", queue+" "+vhost+" 0 2 1")
+	harness.WaitForCommandOutput(s, "sidecars", queue+" "+vhost+" 0 2 1")
 }
 
 func TestWhyNamesTheJobThatAHealthyJobWaitsBehind(t *testing.T) {
@@ -87,15 +87,15 @@ func TestWhyNamesTheJobThatAHealthyJobWaitsBehind(t *testing.T) {
 	for key, want := range map[string]string{"order-7": "has the key order-7", "": "has no key"} {
 		w := harness.NewWorld(t)
 		w.WithJobs()
-		k := jobConsumer{Sidecar: w.Start("plain")}
+		k := harness.JobConsumer{Sidecar: w.Start("plain")}
 		k.WaitReady()
-		k.channel, k.jobs = startConsumer(k.Sidecar, w.Queue+"-jobs", 4)
+		k.Channel, k.Jobs = harness.StartConsumer(k.Sidecar, w.Queue+"-jobs", 4)
 
-		k.receive(key, "", "hanging")
-		k.receive("order-8", "", "healthy")
+		k.Receive(key, "", "hanging")
+		k.Receive("order-8", "", "healthy")
 
-		waitForCommandOutput(k.Sidecar, "why order-8", "what to do The worker's oldest job "+want, "hanging", "order-8 may be waiting behind it")
-		assert.NotContains(t, waitForCommandOutput(k.Sidecar, "why order-7"), "oldest job")
+		harness.WaitForCommandOutput(k.Sidecar, "why order-8", "what to do The worker's oldest job "+want, "hanging", "order-8 may be waiting behind it")
+		assert.NotContains(t, harness.WaitForCommandOutput(k.Sidecar, "why order-7"), "oldest job")
 	}
 }
 
@@ -113,24 +113,24 @@ func TestBacklogCountsAJobThatExceededItsDeliveryLimit(t *testing.T) {
 		require.NoError(t, err)
 	}
 	t.Cleanup(func() { _, _ = w.Channel.QueueDelete(dead, false, false, false) })
-	k := startJobConsumer(w, "plain")
+	k := harness.StartJobConsumer(w, "plain")
 
-	require.NoError(t, k.receive("order-7", "ship", "poison").Reject(true))
-	require.NoError(t, awaitJob(w, k.jobs).Reject(true))
+	require.NoError(t, k.Receive("order-7", "ship", "poison").Reject(true))
+	require.NoError(t, harness.AwaitJob(w, k.Jobs).Reject(true))
 
-	waitForCommandOutput(k.Sidecar, "sidecars", queue+" / 0 0 0 1")
+	harness.WaitForCommandOutput(k.Sidecar, "sidecars", queue+" / 0 0 0 1")
 }
 
 func TestBacklogCountsTasksThatAreNotYetDue(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs()
-	k := startJobConsumer(w, "plain")
+	k := harness.StartJobConsumer(w, "plain")
 
 	for _, id := range []string{"a", "b", "c"} {
 		headers := amqp091.Table{"target": "order-7", "task": "ship", "id": id, "eta": time.Now().Add(time.Hour).Format(time.RFC3339)}
 		require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, amqp091.Publishing{Headers: headers}))
 	}
 
-	waitForCommandOutput(k.Sidecar, "sidecars --json", `"waiting_in_sidecars":0,"at_workers":0,"delayed":3`)
+	harness.WaitForCommandOutput(k.Sidecar, "sidecars --json", `"waiting_in_sidecars":0,"at_workers":0,"delayed":3`)
 }

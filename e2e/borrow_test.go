@@ -17,15 +17,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// startServerSidecar starts the sidecar of a server whose writes name leases of StarIntel.
-func (w *sharedLockWorld) startServerSidecar(settings ...string) *harness.Sidecar {
-	w.T.Helper()
-	w.WithPolicy("borrow.yaml")
-	s := w.Start("guarded", settings...)
-	s.WaitReady()
-	return s
-}
-
 // bodyWithLease returns a JSON object that names a lease, with more fields.
 func bodyWithLease(l *leasetest.StarIntelLease, more ...string) string {
 	named := fmt.Sprintf(`"target_id":%q,"lease_id":%q,"fencing_token":%d`, l.Identity.TargetID, l.LeaseID, l.Token)
@@ -42,16 +33,16 @@ func refusalOf(s *harness.Sidecar, method, path, body string) string {
 
 func TestWriteWithLeaseIDPassesOnlyWhileLeaseIsCurrent(t *testing.T) {
 	t.Parallel()
-	w := newSharedLockWorld(t, "guarded")
-	server, id := w.startServerSidecar(w.setting), w.identity("one")
-	former := w.grant(id, time.Hour)
+	w := harness.NewSharedLockWorld(t, "guarded")
+	server, id := w.StartServerSidecar(w.Setting), w.Identity("one")
+	former := w.Grant(id, time.Hour)
 	server.MustPut("first", bodyWithLease(former))
-	w.endLease(former)
-	current := w.grant(id, time.Hour)
+	w.EndLease(former)
+	current := w.Grant(id, time.Hour)
 
 	server.MustPut("second", bodyWithLease(current))
 	server.Worker().MustPublish(bodyWithLease(current))
-	assert.Equal(t, current, w.starIntelHolder(id), "StarIntel's record after the writes")
+	assert.Equal(t, current, w.StarIntelHolder(id), "StarIntel's record after the writes")
 
 	wrongToken := *current
 	wrongToken.Token++
@@ -70,8 +61,8 @@ func TestWriteWithLeaseIDPassesOnlyWhileLeaseIsCurrent(t *testing.T) {
 
 func TestLeaseInStoredDocumentCannotBeBorrowed(t *testing.T) {
 	t.Parallel()
-	w := newSharedLockWorld(t, "guarded")
-	server, l := w.startServerSidecar(w.setting), w.grant(w.identity("one"), time.Hour)
+	w := harness.NewSharedLockWorld(t, "guarded")
+	server, l := w.StartServerSidecar(w.Setting), w.Grant(w.Identity("one"), time.Hour)
 	server.MustPut("doc", bodyWithLease(l))
 	rev := fmt.Sprint(w.Get("doc")["_rev"])
 	tombstone := fmt.Sprintf(`"_id":"doc","_rev":%q,"_deleted":true`, rev)
@@ -88,25 +79,25 @@ func TestLeaseInStoredDocumentCannotBeBorrowed(t *testing.T) {
 
 func TestServerSharesTheActorsLeaseUntilTheAck(t *testing.T) {
 	t.Parallel()
-	w := newSharedLockWorld(t, "guarded")
+	w := harness.NewSharedLockWorld(t, "guarded")
 	jobs, target := "bbp."+w.Queue, w.Namespace+":one"
-	_, actor, deliveries := w.startActor(jobs, w.Queue+"-documents")
+	_, actor, deliveries := w.StartActor(jobs, w.Queue+"-documents")
 	w.WithPolicy("borrow.yaml")
 	policy, err := os.ReadFile(w.Policy)
 	require.NoError(t, err)
 	harness.MustWrite(t, w.Policy, strings.Replace(string(policy), "tenant, program_id: program, target_namespace: ns, actor_name: actor",
 		"tenant-main, program_id: program-a, target_namespace: starintel-target, actor_name: bbp", 1))
-	server := w.Start("guarded", w.setting)
+	server := w.Start("guarded", w.Setting)
 	server.WaitReady()
-	l := w.grant(targetOfStarIntel(t, target), time.Hour)
+	l := w.Grant(harness.TargetOfStarIntel(t, target), time.Hour)
 
 	server.MustPut("accepted", bodyWithLease(l))
-	w.dispatch(jobs, target, l)
-	job := nextJob(t, deliveries)
+	w.Dispatch(jobs, target, l)
+	job := harness.NextJob(t, deliveries)
 	server.MustPut("running", bodyWithLease(l))
-	w.publishResult(actor, target)
+	w.PublishResult(actor, target)
 	require.NoError(t, job.Ack(false))
-	leasetest.Eventually(t, "the target is free", func() bool { return w.starIntelHolder(*l.Identity) == nil })
+	leasetest.Eventually(t, "the target is free", func() bool { return w.StarIntelHolder(*l.Identity) == nil })
 
 	assert.Equal(t, "lease_lost", refusalOf(server, http.MethodPut, "/late", bodyWithLease(l)))
 	w.Direct(http.MethodGet, "/late", "", http.StatusNotFound)
@@ -121,10 +112,10 @@ func TestBorrowedLeaseThatAFailoverRevivesWritesNothing(t *testing.T) {
 	primary := harness.NewStore(t, "--repl-diskless-sync-delay", "0")
 	cut := leasetest.NewLink(t, primary.Addr)
 	replica := replicaOf(t, cut.Addr())
-	w := &sharedLockWorld{World: primary.World(), setting: "FENCERIDER_STARINTEL_PREFIX=" + leasetest.StarIntelPrefix}
-	w.star = leasetest.StarIntel{Client: w.Admin, Prefix: leasetest.StarIntelPrefix}
-	before := w.startServerSidecar(w.setting)
-	revived, surviving := w.grant(w.identity("revived"), time.Hour), w.grant(w.identity("surviving"), time.Hour)
+	w := &harness.SharedLockWorld{World: primary.World(), Setting: "FENCERIDER_STARINTEL_PREFIX=" + leasetest.StarIntelPrefix}
+	w.StarIntel = leasetest.StarIntel{Client: w.Admin, Prefix: leasetest.StarIntelPrefix}
+	before := w.StartServerSidecar(w.Setting)
+	revived, surviving := w.Grant(w.Identity("revived"), time.Hour), w.Grant(w.Identity("surviving"), time.Hour)
 	before.MustPut("by-revived", bodyWithLease(revived))
 	before.MustPut("by-surviving", bodyWithLease(surviving))
 	primary.Do("SET", "replicated", "yes")
@@ -134,27 +125,27 @@ func TestBorrowedLeaseThatAFailoverRevivesWritesNothing(t *testing.T) {
 	})
 
 	cut.SetDown(true)
-	w.endLease(revived)
-	successor := w.grant(*revived.Identity, time.Hour)
+	w.EndLease(revived)
+	successor := w.Grant(*revived.Identity, time.Hour)
 	before.MustPut("by-successor", bodyWithLease(successor))
 	primary.Kill()
 	replica.Do("REPLICAOF", "NO", "ONE")
 	promoted, err := replica.Client()
 	require.NoError(t, err)
 	t.Cleanup(promoted.Close)
-	w.star.Client = promoted
-	require.Equal(t, revived.LeaseID, w.starIntelHolder(*revived.Identity).LeaseID)
-	after := w.startServerSidecar(w.setting, "FENCERIDER_VALKEY_URL="+replica.URL().String())
+	w.StarIntel.Client = promoted
+	require.Equal(t, revived.LeaseID, w.StarIntelHolder(*revived.Identity).LeaseID)
+	after := w.StartServerSidecar(w.Setting, "FENCERIDER_VALKEY_URL="+replica.URL().String())
 
 	after.MustPut("surviving-again", bodyWithLease(surviving))
 	assert.Equal(t, "lease_lost", refusalOf(after, http.MethodPut, "/stale", bodyWithLease(revived)))
 
-	w.endLease(revived)
-	next := w.grant(*revived.Identity, time.Hour)
+	w.EndLease(revived)
+	next := w.Grant(*revived.Identity, time.Hour)
 	if next.Token == successor.Token {
 		assert.Equal(t, "lease_lost", refusalOf(after, http.MethodPut, "/stale", bodyWithLease(next)), "a repeated token")
-		w.endLease(next)
-		next = w.grant(*revived.Identity, time.Hour)
+		w.EndLease(next)
+		next = w.Grant(*revived.Identity, time.Hour)
 	}
 	after.MustPut("by-next", bodyWithLease(next))
 	assert.Greater(t, w.DocumentToken("by-next"), w.DocumentToken("by-successor"))
@@ -164,8 +155,8 @@ func TestBorrowedLeaseThatAFailoverRevivesWritesNothing(t *testing.T) {
 func TestPolicyWithAdoptNamesTheMissingPrefix(t *testing.T) {
 	t.Parallel()
 	const missing = "FENCERIDER_STARINTEL_PREFIX is not set"
-	w := newSharedLockWorld(t, "guarded")
-	server := w.startServerSidecar()
+	w := harness.NewSharedLockWorld(t, "guarded")
+	server := w.StartServerSidecar()
 	doctor := func(settings ...string) string {
 		out, _ := w.Command(settings, "doctor").CombinedOutput()
 		return string(out)
@@ -173,9 +164,9 @@ func TestPolicyWithAdoptNamesTheMissingPrefix(t *testing.T) {
 
 	leasetest.Eventually(t, "the log names the setting", func() bool { return strings.Contains(server.Logs(), missing) })
 	assert.Contains(t, doctor(), missing)
-	assert.NotContains(t, doctor(w.setting), missing)
+	assert.NotContains(t, doctor(w.Setting), missing)
 
-	a, err := server.Put("doc", bodyWithLease(w.grant(w.identity("one"), time.Hour)))
+	a, err := server.Put("doc", bodyWithLease(w.Grant(w.Identity("one"), time.Hour)))
 	require.NoError(t, err)
 	assert.Contains(t, a.Body, missing)
 	w.Direct(http.MethodGet, "/doc", "", http.StatusNotFound)
@@ -186,14 +177,14 @@ func TestStampsCarryTheIDsOfTheDispatch(t *testing.T) {
 	for _, shipped := range []string{"starintel.yaml", "starintel-one-lock.yaml"} {
 		t.Run(shipped, func(t *testing.T) {
 			t.Parallel()
-			w := newSharedLockWorld(t, "guarded")
+			w := harness.NewSharedLockWorld(t, "guarded")
 			jobs, target := "bbp."+w.Queue, w.Namespace+":one"
-			_, actor, deliveries := w.startActorWithPolicy(filepath.Join("deploy/policies", shipped), jobs, w.Queue+"-documents")
+			_, actor, deliveries := w.StartActorWithPolicy(filepath.Join("deploy/policies", shipped), jobs, w.Queue+"-documents")
 			body := fmt.Sprintf(`{"_id":%q,"extensions":{"target_execution_id":"target-execution:0A1b","target_trace_id":"01K7TRACE"}}`, target)
 
 			require.NoError(t, w.Channel.PublishWithContext(t.Context(), "", jobs, true, false, amqp091.Publishing{Body: []byte(body)}))
-			nextJob(t, deliveries)
-			w.publishResult(actor, target)
+			harness.NextJob(t, deliveries)
+			w.PublishResult(actor, target)
 
 			results := w.DrainQueue()
 			require.Len(t, results, 1)

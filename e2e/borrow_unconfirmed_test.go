@@ -15,9 +15,9 @@ import (
 // The lease outlasts the outage, so a mark would pass. The messages must not be lost meanwhile.
 func TestMessagesWithoutConfirmsWaitForTheLeaseThatTheyBorrow(t *testing.T) {
 	t.Parallel()
-	w := newSharedLockWorld(t, "guarded")
+	w := harness.NewSharedLockWorld(t, "guarded")
 	store, url := harness.Link(t, w.Valkey)
-	server, l := w.startServerSidecar(w.setting, "FENCERIDER_VALKEY_URL="+url), w.grant(w.identity("one"), time.Hour)
+	server, l := w.StartServerSidecar(w.Setting, "FENCERIDER_VALKEY_URL="+url), w.Grant(w.Identity("one"), time.Hour)
 	plain, err := server.Worker().Conn.Channel()
 	require.NoError(t, err)
 	bodies := []string{bodyWithLease(l, `"n":1`), bodyWithLease(l, `"n":2`)}

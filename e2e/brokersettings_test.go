@@ -36,8 +36,8 @@ func TestBrokerSettings(t *testing.T) {
 	t.Run("queues expire", func(t *testing.T) { successorWaitsForLateMessage(t, in(t, "expires")) })
 	t.Run("limit of queues", func(t *testing.T) {
 		w := in(t, "limit")
-		by, _ := doctor(w, nil)
-		assertFinding(t, by, "rabbitmq: presence queue", "warning", "max-queues", "one extra queue per publishing connection")
+		by, _ := harness.Doctor(w, nil)
+		harness.AssertFinding(t, by, "rabbitmq: presence queue", "warning", "max-queues", "one extra queue per publishing connection")
 		successorWaitsForLateMessage(t, w)
 	})
 	t.Run("first burst", func(t *testing.T) { firstBurst(t, in(t, "")) })
@@ -48,9 +48,9 @@ func TestBrokerSettings(t *testing.T) {
 		w := in(t, "")
 		b.RunServicesScript("ctl", "set_disk_free_limit", "1000000GB")
 		defer b.RunServicesScript("ctl", "set_disk_free_limit", "1MB")
-		var by map[string]finding
-		leasetest.Eventually(t, "doctor sees the alarm", func() bool { by, _ = doctor(w, nil); return by["rabbitmq: alarm"].State != "" })
-		assertFinding(t, by, "rabbitmq: alarm", "failed", "low on disk space", "disk_free_limit")
+		var by map[string]harness.Finding
+		leasetest.Eventually(t, "doctor sees the alarm", func() bool { by, _ = harness.Doctor(w, nil); return by["rabbitmq: alarm"].State != "" })
+		harness.AssertFinding(t, by, "rabbitmq: alarm", "failed", "low on disk space", "disk_free_limit")
 	})
 	t.Run("handover in an alarm", func(t *testing.T) { handoverInAlarm(t, in(t, ""), b) })
 }
@@ -58,7 +58,7 @@ func TestBrokerSettings(t *testing.T) {
 // workerAs connects a client that logs in as a user of [TestBrokerSettings].
 func workerAs(s *harness.Sidecar, user string) *harness.Worker {
 	s.World.T.Helper()
-	conn, err := amqp091.Dial(withCredentials(&url.URL{Scheme: "amqp", Host: s.AMQP}, user, "test"))
+	conn, err := amqp091.Dial(harness.WithCredentials(&url.URL{Scheme: "amqp", Host: s.AMQP}, user, "test"))
 	require.NoError(s.World.T, err)
 	s.World.T.Cleanup(func() { _ = conn.Close() })
 	return s.World.WorkerOn(conn)
@@ -135,9 +135,9 @@ func idempotentWithoutPermission(t *testing.T, w *harness.World) {
 	require.NoError(t, workerAs(a, "may-not").Channel.PublishWithContext(t.Context(), "", w.Queue, false, false, harness.IdempotentMessage("forbidden")))
 	a.WaitForFailpoint("rabbit.before-send")
 	a.SignalAndWait(syscall.SIGKILL)
-	by, _ := doctor(w, nil, "--worker-amqp-url", withCredentials(w.AMQP, "may-not", "test"))
-	assertFinding(t, by, "rabbitmq: presence queue", "ok", "", "")
-	assertFinding(t, by, "rabbitmq: presence queue of a worker", "warning", "expires", "read")
+	by, _ := harness.Doctor(w, nil, "--worker-amqp-url", harness.WithCredentials(w.AMQP, "may-not", "test"))
+	harness.AssertFinding(t, by, "rabbitmq: presence queue", "ok", "", "")
+	harness.AssertFinding(t, by, "rabbitmq: presence queue of a worker", "warning", "expires", "read")
 	w.StartWithLease("guarded", "target").Worker().MustPublish("b1")
 	if got, aside := harness.Bodies(w.DrainQueue()), len(w.Quarantined()); got != "b1/2" || aside != 1 {
 		t.Errorf("the queue has %s, and the quarantine %d messages", got, aside)
@@ -170,8 +170,8 @@ func handoverInAlarm(t *testing.T, w *harness.World, broker *harness.DedicatedBr
 	if _, text := b.RunCommand("status"); !strings.Contains(text, "1 blocked") || !strings.Contains(text, "short of memory or disk") {
 		t.Errorf("status does not name the cause:\n%s", text)
 	}
-	by, _ := doctor(w, nil)
-	assertFinding(t, by, "lock of target target", "warning", "for RabbitMQ", "fencerider status")
+	by, _ := harness.Doctor(w, nil)
+	harness.AssertFinding(t, by, "lock of target target", "warning", "for RabbitMQ", "fencerider status")
 	endAlarm()
 	checkSuccessorOrder(b)
 }
@@ -190,8 +190,8 @@ func publishInAlarm(t *testing.T, w *harness.World, b *harness.DedicatedBroker) 
 			return true
 		}
 	})
-	by, _ := doctor(w, nil)
-	assertFinding(t, by, "rabbitmq: alarm", "failed", "low on memory", "vm_memory_high_watermark")
+	by, _ := harness.Doctor(w, nil)
+	harness.AssertFinding(t, by, "rabbitmq: alarm", "failed", "low on memory", "vm_memory_high_watermark")
 	late, err := k.Publish("waits")
 	require.NoError(t, err)
 	b.RunServicesScript("ctl", "set_vm_memory_high_watermark", "0.4")

@@ -54,11 +54,11 @@ func startBlockingJob(t *testing.T, blocked *atomic.Bool, settings ...string) (*
 	w.WithJobs()
 	s := w.Start("plain", append(settings, "FENCERIDER_TTL_DEFAULT=2m")...)
 	s.WaitReady()
-	publishJobs(w, w.Queue+"-jobs", "x")
+	harness.PublishJobs(w, w.Queue+"-jobs", "x")
 	ch := blockingChannel(s, blocked)
 	jobs, err := ch.Consume(w.Queue+"-jobs", "", false, false, false, false, nil)
 	require.NoError(t, err)
-	return s, ch, expectNextJob(w, jobs, 0)
+	return s, ch, harness.ExpectNextJob(w, jobs, 0)
 }
 
 func TestJobOutlastsTheHeartbeatsOfItsWorker(t *testing.T) {
@@ -80,7 +80,7 @@ func TestJobOutlastsTheHeartbeatsOfItsWorker(t *testing.T) {
 	assert.Equal(t, http.StatusCreated, answer.Code)
 	require.NoError(t, results.Publish("", s.World.Queue, false, false, amqp091.Publishing{Headers: amqp091.Table{"target": "x"}, Body: []byte("done")}))
 	require.NoError(t, job.Ack(false))
-	requireOnlyResult(s.World, "done")
+	harness.RequireOnlyResult(s.World, "done")
 	s.World.WaitForRelease("x")
 	assert.Zero(t, s.World.QueueDepth(s.World.Queue+"-jobs"))
 }

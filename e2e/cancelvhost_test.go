@@ -30,7 +30,7 @@ func TestCancelChecksTheVirtualHostOfItsJob(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs("max_requeues: 1000")
-	o := withOperator(w)
+	o := harness.WithOperator(w)
 	queue, vhost := w.Queue+"-jobs", w.Queue+"-shop"
 	rabbitmqctl := func(words ...string) {
 		control := []string{"ctl", leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR")}
@@ -40,7 +40,7 @@ func TestCancelChecksTheVirtualHostOfItsJob(t *testing.T) {
 	t.Cleanup(func() { rabbitmqctl("delete_vhost", vhost) })
 	rabbitmqctl("set_permissions", "-p", vhost, w.AMQP.User.Username(), ".*", ".*", ".*")
 	// Only the queue of that name in the sidecar's own virtual host keeps dead letters.
-	code, out := o.run("dead-letters", "keep", queue)
+	code, out := o.Run("dead-letters", "keep", queue)
 	require.Zero(t, code, out)
 	shop := channelIn(t, *w.AMQP, vhost)
 	_, err := shop.QueueDeclare(queue, true, false, false, false, nil)
@@ -50,14 +50,14 @@ func TestCancelChecksTheVirtualHostOfItsJob(t *testing.T) {
 	sidecar.WaitReady()
 	jobs, err := channelIn(t, url.URL{Scheme: "amqp", User: w.AMQP.User, Host: sidecar.AMQP}, vhost).Consume(queue, "", false, false, false, false, nil)
 	require.NoError(t, err)
-	awaitJob(w, jobs)
+	harness.AwaitJob(w, jobs)
 
-	code, out = o.run(o.withKey(o.suggestedCancelCommand())...)
+	code, out = o.Run(o.WithKey(o.SuggestedCancelCommand())...)
 
 	assert.Equal(t, 1, code, out)
 	assert.Contains(t, out, "run `VHOST="+vhost+" fencerider dead-letters keep "+queue+"`")
 
-	code, out = o.cancel(o.suggestedCancelCommand())
+	code, out = o.Cancel(o.SuggestedCancelCommand())
 
 	assert.Zero(t, code, out)
 	assert.Contains(t, out, "  VHOST="+vhost+" fencerider dead-letters resend "+queue+" --id bad")

@@ -23,7 +23,7 @@ func TestReplicasShareALeaseThatComesWithWrites(t *testing.T) {
 	const rounds = 15
 	w := harness.NewWorld(t)
 	var wg sync.WaitGroup
-	for n, s := range []*harness.Sidecar{startWithPool(w, "FENCERIDER_LEND_IDLE=5m"), startWithPool(w, "FENCERIDER_LEND_IDLE=5m")} {
+	for n, s := range []*harness.Sidecar{harness.StartWithPool(w, "FENCERIDER_LEND_IDLE=5m"), harness.StartWithPool(w, "FENCERIDER_LEND_IDLE=5m")} {
 		worker := s.Worker()
 		u := w.WorkerAMQP()
 		u.Host = s.AMQP
@@ -85,8 +85,8 @@ rabbit: {unmatched: pass, rules: [RULE], acks: [{queue: "*", identity: {target_i
 
 			called, _, _ := serve("default", prices)
 			require.NoError(t, callerChannel.Publish("", prices, false, false, call))
-			waitForCommandOutput(called, "status", c.says)
-			waitForCommandOutput(caller, "why order-7", "1 job from "+prices+": "+c.says, "its own actor_name")
+			harness.WaitForCommandOutput(called, "status", c.says)
+			harness.WaitForCommandOutput(caller, "why order-7", "1 job from "+prices+": "+c.says, "its own actor_name")
 			leasetest.Eventually(t, "the log names the wait", func() bool {
 				return strings.Contains(called.Logs(), "a job is blocked because the job that called it holds the lease")
 			})

@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"encoding/json"
 	"fmt"
 	"net/http"
 	"strings"
@@ -19,75 +18,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// job is the body of a message in these tests.
-type job struct {
-	Target string `json:"target"`
-	N      int    `json:"n"`
-}
-
-// publishJobs publishes a job for each target to a queue, without a sidecar.
-func publishJobs(w *harness.World, queue string, targets ...string) {
-	w.T.Helper()
-	_, err := w.Channel.QueueDeclare(queue, true, false, false, false, nil)
-	require.NoError(w.T, err)
-	w.T.Cleanup(func() { _, _ = w.Channel.QueueDelete(queue, false, false, false) })
-	for n, target := range targets {
-		b, err := json.Marshal(job{target, n})
-		require.NoError(w.T, err)
-		err = w.Channel.PublishWithContext(w.T.Context(), "", queue, false, false, amqp091.Publishing{Body: b, DeliveryMode: amqp091.Persistent, Headers: amqp091.Table{"target": target}})
-		require.NoError(w.T, err)
-	}
-}
-
-// startConsumer opens a worker's channel that consumes from a queue. It sets no prefetch if that is 0.
-func startConsumer(s *harness.Sidecar, queue string, prefetch int) (*amqp091.Channel, <-chan amqp091.Delivery) {
-	s.World.T.Helper()
-	ch, err := s.Worker().Conn.Channel()
-	require.NoError(s.World.T, err)
-	if prefetch > 0 {
-		require.NoError(s.World.T, ch.Qos(prefetch, 0, false))
-	}
-	jobs, err := ch.Consume(queue, "", false, false, false, false, nil)
-	require.NoError(s.World.T, err)
-	return ch, jobs
-}
-
-// decodeJob decodes the job in a message.
-func decodeJob(t testing.TB, d amqp091.Delivery) job {
-	t.Helper()
-	var j job
-	require.NoError(t, json.Unmarshal(d.Body, &j))
-	return j
-}
-
-// incrementCounter does the work of a job: it reads the target's document, thinks, and writes it back with a
-// count that is one higher, over whatever revision is stored by then. The count is right only if no
-// other worker has the target.
-func incrementCounter(s *harness.Sidecar, j job, think time.Duration) (harness.Response, error) {
-	read := func() (n int, rev string) {
-		var doc struct {
-			N   int    `json:"n"`
-			Rev string `json:"_rev"`
-		}
-		if r, err := s.World.Do("http://"+s.Couch, http.MethodGet, "/"+j.Target, ""); err == nil && r.Code == http.StatusOK {
-			_ = json.Unmarshal([]byte(r.Body), &doc)
-		}
-		return doc.N, doc.Rev
-	}
-	n, _ := read()
-	<-time.After(think)
-	_, rev := read()
-	body := map[string]any{"target": j.Target, "n": n + 1}
-	if rev != "" {
-		body["_rev"] = rev
-	}
-	b, err := json.Marshal(body)
-	if err != nil {
-		return harness.Response{}, err
-	}
-	return s.Put(j.Target, string(b))
-}
-
 // TestLeaseIsAcquiredOnDelivery runs workers behind three sidecars that know nothing of leases.
 // They take jobs of a few targets, and every job must count once.
 func TestLeaseIsAcquiredOnDelivery(t *testing.T) {
@@ -101,7 +31,7 @@ func TestLeaseIsAcquiredOnDelivery(t *testing.T) {
 			all = append(all, fmt.Sprint("t", n))
 		}
 	}
-	publishJobs(w, w.Queue, all...)
+	harness.PublishJobs(w, w.Queue, all...)
 
 	var done atomic.Int64
 	g := harness.NewGroup(t)
@@ -110,7 +40,7 @@ func TestLeaseIsAcquiredOnDelivery(t *testing.T) {
 		s := w.Start("guarded")
 		s.WaitReady()
 		for _, prefetch := range []int{0, 1} {
-			ch, jobs := startConsumer(s, w.Queue, prefetch)
+			ch, jobs := harness.StartConsumer(s, w.Queue, prefetch)
 			g.Go(func() {
 				for {
 					select {
@@ -121,7 +51,7 @@ func TestLeaseIsAcquiredOnDelivery(t *testing.T) {
 							t.Error("a channel was closed")
 							return
 						}
-						if r, err := incrementCounter(s, decodeJob(t, d), 5*time.Millisecond); assert.NoError(t, err, "%s", d.Body) {
+						if r, err := harness.IncrementCounter(s, harness.DecodeJob(t, d), 5*time.Millisecond); assert.NoError(t, err, "%s", d.Body) {
 							assert.Equal(t, http.StatusCreated, r.Code, "%s: %+v", d.Body, r)
 						}
 						assert.NoError(t, d.Ack(false))
@@ -150,7 +80,7 @@ func TestLeaseIsAcquiredOnDelivery(t *testing.T) {
 		if doc := w.Direct(http.MethodGet, "/"+name, "", http.StatusOK).JSON(); doc["n"] != float64(each) {
 			t.Errorf("%s was counted %v times", name, doc["n"])
 		}
-		leasetest.Eventually(t, "the lease of "+name+" is given back", func() bool { return stateOf(w, name) == "" })
+		leasetest.Eventually(t, "the lease of "+name+" is given back", func() bool { return harness.LeaseState(w, name) == "" })
 	}
 	if n := w.QueueDepth(w.Queue); n != 0 {
 		t.Errorf("%d jobs are left", n)
@@ -180,11 +110,11 @@ func TestDeliveryWaitsForAnotherHolder(t *testing.T) {
 
 	for _, queue := range []string{w.Queue, w.Queue + "-back"} {
 		busy := other.MustAcquire(`{"target_id":"busy","ttl_ms":300000}`)
-		publishJobs(w, queue, "busy", "free")
-		ch, jobs := startConsumer(a, queue, 1)
+		harness.PublishJobs(w, queue, "busy", "free")
+		ch, jobs := harness.StartConsumer(a, queue, 1)
 		does := func(want string) {
 			d := harness.Receive(t, "the job of "+want, jobs)
-			if r, err := incrementCounter(a, decodeJob(t, d), 0); decodeJob(t, d).Target != want || err != nil || r.Code != http.StatusCreated {
+			if r, err := harness.IncrementCounter(a, harness.DecodeJob(t, d), 0); harness.DecodeJob(t, d).Target != want || err != nil || r.Code != http.StatusCreated {
 				t.Errorf("%s, want %s: %v %+v", d.Body, want, err, r)
 			}
 			require.NoError(t, d.Ack(false))
@@ -200,7 +130,7 @@ func TestDeliveryWaitsForAnotherHolder(t *testing.T) {
 		r := other.Control("/v1/leases/release", `{"lease_id":"`+busy+`"}`)
 		require.Equal(t, http.StatusOK, r.Code, "%+v", r)
 		does("busy")
-		leasetest.Eventually(t, "everything is given back", func() bool { return stateOf(w, "busy") == "" && stateOf(w, "free") == "" })
+		leasetest.Eventually(t, "everything is given back", func() bool { return harness.LeaseState(w, "busy") == "" && harness.LeaseState(w, "free") == "" })
 		assert.NoError(t, ch.Close())
 		if n := w.QueueDepth(queue); n != 0 {
 			t.Errorf("%d jobs are left in %s", n, queue)
@@ -220,8 +150,8 @@ func TestLeaseLossRequeuesDeliveries(t *testing.T) {
 	a := w.Start("guarded")
 	a.WaitReady()
 
-	publishJobs(w, w.Queue, "x", "y")
-	ch, jobs := startConsumer(a, w.Queue, 1)
+	harness.PublishJobs(w, w.Queue, "x", "y")
+	ch, jobs := harness.StartConsumer(a, w.Queue, 1)
 	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
 	first := <-jobs
 
@@ -231,7 +161,7 @@ func TestLeaseLossRequeuesDeliveries(t *testing.T) {
 		assert.Contains(t, e.Reason, "lease_lost", "%v", e)
 	}
 	leasetest.Eventually(t, "the jobs are back", func() bool { return w.QueueDepth(w.Queue) == 2 })
-	if r, err := incrementCounter(a, decodeJob(t, first), 0); assert.NoError(t, err) {
+	if r, err := harness.IncrementCounter(a, harness.DecodeJob(t, first), 0); assert.NoError(t, err) {
 		assert.Equal(t, http.StatusForbidden, r.Code, "%+v", r)
 		assert.Equal(t, "lease_lost", r.Header.Get("Fencerider-Code"), "%+v", r)
 	}
@@ -239,26 +169,26 @@ func TestLeaseLossRequeuesDeliveries(t *testing.T) {
 	// After the death of a sidecar, another one gets its job when the lease has expired.
 	b := w.Start("guarded")
 	b.WaitReady()
-	_, jobs = startConsumer(b, w.Queue, 1)
+	_, jobs = harness.StartConsumer(b, w.Queue, 1)
 	d := <-jobs
 	assert.True(t, d.Redelivered, "d.Redelivered is false: %+v", d)
-	assert.Equal(t, "x", decodeJob(t, d).Target, "%+v", d)
+	assert.Equal(t, "x", harness.DecodeJob(t, d).Target, "%+v", d)
 
 	b.Signal(syscall.SIGKILL)
 	<-b.Exited
 	c := w.Start("guarded")
 	c.WaitReady()
-	_, jobs = startConsumer(c, w.Queue, 0)
+	_, jobs = harness.StartConsumer(c, w.Queue, 0)
 
 	for range 2 {
 		d := <-jobs
-		if r, err := incrementCounter(c, decodeJob(t, d), 0); assert.NoError(t, err, "%s", d.Body) {
+		if r, err := harness.IncrementCounter(c, harness.DecodeJob(t, d), 0); assert.NoError(t, err, "%s", d.Body) {
 			assert.Equal(t, http.StatusCreated, r.Code, "%s: %+v", d.Body, r)
 		}
 		require.NoError(t, d.Ack(false))
 	}
 
-	leasetest.Eventually(t, "everything is given back", func() bool { return stateOf(w, "x") == "" && stateOf(w, "y") == "" })
+	leasetest.Eventually(t, "everything is given back", func() bool { return harness.LeaseState(w, "x") == "" && harness.LeaseState(w, "y") == "" })
 	if n := w.DocumentToken("x"); n != 3 {
 		t.Errorf("written under token %d", n)
 	}

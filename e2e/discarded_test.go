@@ -42,8 +42,8 @@ func newStaleTaskWith(t *testing.T, body string) *staleTask {
 	task := amqp091.Publishing{Headers: amqp091.Table{"task": "fetch", "id": "p", "target": "x"}, Body: []byte(body)}
 	task.ReplyTo = "amq.direct/" + w.Queue
 	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, task))
-	x.ch, x.jobs = startConsumer(x.Sidecar, w.Queue+"-jobs", 1)
-	x.lost = awaitJob(w, x.jobs)
+	x.ch, x.jobs = harness.StartConsumer(x.Sidecar, w.Queue+"-jobs", 1)
+	x.lost = harness.AwaitJob(w, x.jobs)
 	w.InvalidateLease(harness.Identity(t, "x"), leaseclient.StateRevoked)
 	return x
 }
@@ -70,11 +70,11 @@ func TestChildOfAnAttemptWithARefusedWriteIsDiscarded(t *testing.T) {
 	x.publishChild("error callback")
 	require.NoError(t, x.lost.Ack(false))
 
-	second := awaitJob(x.World, x.jobs)
+	second := harness.AwaitJob(x.World, x.jobs)
 	x.publishChild("link")
 	require.NoError(t, second.Ack(false))
 
-	requireOnlyResult(x.World, "link")
+	harness.RequireOnlyResult(x.World, "link")
 	assert.InDelta(t, 1, x.Metric(discardedMessagesMetric), 0)
 	assert.Regexp(t, `discarded the child task.*"target_id":"x".*refused a write from this attempt`, x.Logs())
 }
@@ -82,7 +82,7 @@ func TestChildOfAnAttemptWithARefusedWriteIsDiscarded(t *testing.T) {
 func TestChildOfAStaleAttemptArrivesIfTheRetryHasNothingToDo(t *testing.T) {
 	t.Parallel()
 	for when, awaitLoss := range map[string]func(*staleTask){
-		"the sidecar knows of the loss": func(x *staleTask) { waitForJobStatus(x.Sidecar, "may still be running") },
+		"the sidecar knows of the loss": func(x *staleTask) { harness.WaitForJobStatus(x.Sidecar, "may still be running") },
 		"the gate finds the loss":       func(*staleTask) {},
 	} {
 		t.Run(when, func(t *testing.T) {
@@ -92,9 +92,9 @@ func TestChildOfAStaleAttemptArrivesIfTheRetryHasNothingToDo(t *testing.T) {
 			awaitLoss(x)
 			x.publishChild("link")
 			require.NoError(t, x.lost.Ack(false))
-			require.NoError(t, awaitJob(x.World, x.jobs).Ack(false))
+			require.NoError(t, harness.AwaitJob(x.World, x.jobs).Ack(false))
 
-			requireOnlyResult(x.World, "link")
+			harness.RequireOnlyResult(x.World, "link")
 			assert.Zero(t, x.Metric(discardedMessagesMetric))
 		})
 	}
@@ -106,7 +106,7 @@ func TestJobForwardedWithItsPropertiesByAStaleAttemptArrives(t *testing.T) {
 
 	x.publish(amqp091.Publishing{Headers: x.lost.Headers, Body: x.lost.Body})
 
-	requireOnlyResult(x.World, string(x.lost.Body))
+	harness.RequireOnlyResult(x.World, string(x.lost.Body))
 }
 
 func TestOtherTaskWithTheBodyOfAStaleTaskArrives(t *testing.T) {
@@ -116,7 +116,7 @@ func TestOtherTaskWithTheBodyOfAStaleTaskArrives(t *testing.T) {
 	x.requireWriteRefused()
 	x.publish(amqp091.Publishing{Headers: amqp091.Table{"task": "bill", "id": "q", "target": "x"}, Body: x.lost.Body})
 
-	requireOnlyResult(x.World, string(x.lost.Body))
+	harness.RequireOnlyResult(x.World, string(x.lost.Body))
 }
 
 func TestChainContinuesWithTheLinkOfTheCurrentAttempt(t *testing.T) {
@@ -128,11 +128,11 @@ func TestChainContinuesWithTheLinkOfTheCurrentAttempt(t *testing.T) {
 	x.publish(amqp091.Publishing{Headers: next, Body: []byte("result of the stale attempt")})
 	require.NoError(t, x.lost.Ack(false))
 
-	second := awaitJob(x.World, x.jobs)
+	second := harness.AwaitJob(x.World, x.jobs)
 	x.publish(amqp091.Publishing{Headers: next, Body: []byte("result of the valid run")})
 	require.NoError(t, second.Ack(false))
 
-	requireOnlyResult(x.World, "result of the valid run")
+	harness.RequireOnlyResult(x.World, "result of the valid run")
 	assert.InDelta(t, 1, x.Metric(discardedMessagesMetric), 0)
 }
 
@@ -155,11 +155,11 @@ func TestStaleAttemptDiscardsNoReplyOfAJobWithoutALease(t *testing.T) {
 			require.Empty(t, w.DrainQueue())
 
 			require.NoError(t, w.Channel.Publish("", w.Queue+suffix, false, false, amqp091.Publishing{ReplyTo: x.lost.ReplyTo}))
-			ch, jobs := startConsumer(x.Sidecar, w.Queue+suffix, 2)
-			require.NoError(t, ch.Cancel(awaitJob(w, jobs).ConsumerTag, false))
+			ch, jobs := harness.StartConsumer(x.Sidecar, w.Queue+suffix, 2)
+			require.NoError(t, ch.Cancel(harness.AwaitJob(w, jobs).ConsumerTag, false))
 			reply("reply")
 
-			requireOnlyResult(w, "reply")
+			harness.RequireOnlyResult(w, "reply")
 		})
 	}
 }

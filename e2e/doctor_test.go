@@ -1,10 +1,8 @@
 package e2e
 
 import (
-	"encoding/json"
 	"fmt"
 	"net/http"
-	"net/http/httptest"
 	"net/url"
 	"os"
 	"os/exec"
@@ -19,76 +17,37 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// finding is one result of `fencerider doctor`.
-type finding struct{ Check, State, Found, Do string }
-
-// doctor runs the command and returns the findings by check, and the exit code.
-func doctor(w *harness.World, more []string, flags ...string) (map[string]finding, int) {
-	w.T.Helper()
-	cmd := w.Command(append([]string{"FENCERIDER_SOCKET_DIR=" + w.T.TempDir(), "FENCERIDER_AUDIT_FILE=" + filepath.Join(w.T.TempDir(), "audit.log")}, more...), append([]string{"doctor", "--json"}, flags...)...)
-	out, err := cmd.Output()
-	var fs []finding
-	if json.Unmarshal(out, &fs) != nil {
-		w.T.Fatalf("doctor: %v %s", err, out)
-	}
-	by := map[string]finding{}
-	for _, f := range fs {
-		by[f.Check] = f
-		for _, u := range []*url.URL{w.Valkey, w.Couch, w.AMQP} {
-			if p, ok := u.User.Password(); ok && len(p) > 5 && strings.Contains(f.Found+f.Do, p) {
-				w.T.Errorf("a password is shown: %+v", f)
-			}
-		}
-	}
-	return by, cmd.ProcessState.ExitCode()
-}
-
-// assertFinding checks the state of a check, and that its finding and its remedy contain the given words.
-func assertFinding(t *testing.T, by map[string]finding, check, state, found, do string) {
-	t.Helper()
-	if f := by[check]; f.State != state || !strings.Contains(f.Found, found) || !strings.Contains(f.Do, do) || (state == "ok") != (f.Do == "") && state != "not checked" {
-		t.Errorf("%s: %+v, want %s %q %q", check, f, state, found, do)
-	}
-}
-
-// withCredentials returns a URL with another user and password.
-func withCredentials(u *url.URL, user, password string) string {
-	out := *u
-	out.User = url.UserPassword(user, password)
-	return out.String()
-}
-
 func TestDoctorOnAHealthyDeployment(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	// This server answers as a well configured CouchDB: the sidecar has a user of its own, and the
 	// database has members. The CouchDB of the tests may have no users.
-	env := []string{"FENCERIDER_COUCHDB_URL=" + fakeCouchDB(t, map[string]string{
+	env := []string{"FENCERIDER_COUCHDB_URL=" + harness.FakeCouchDB(t, map[string]string{
 		"/": `{"couchdb":"Welcome","version":"3.5.2"}`, "/_session": `{"ok":true,"userCtx":{"name":"sidecar","roles":["fencerider"]}}`,
 		"/results": `{"db_name":"results"}`, "/results/_security": `{"members":{"roles":["workers"]}}`, "/fencerider-registry": `{"db_name":"fencerider-registry"}`,
 	})}
-	by, exit := doctor(w, env, "--database", "results")
-	assertFinding(t, by, "lease store: reach", "ok", "Valkey", "")
-	assertFinding(t, by, "lease store: clock", "ok", "from this machine's clock", "")
-	assertFinding(t, by, "lease store: rights", "ok", "has restricted permissions", "")
-	assertFinding(t, by, "lease store: restart", "ok", "survive a restart", "")
-	assertFinding(t, by, "lease store: namespace "+w.Namespace, "ok", "open", "")
-	assertFinding(t, by, "registry", "ok", "", "")
-	assertFinding(t, by, "couchdb: reach", "ok", "version 3.5.2", "")
-	assertFinding(t, by, "couchdb: login", "ok", "as sidecar", "")
-	assertFinding(t, by, "couchdb: database results", "ok", "exists", "")
-	assertFinding(t, by, "couchdb: database results: guard", "warning", "no guard is installed", "fencerider guard install results")
-	assertFinding(t, by, "couchdb: database results: members", "ok", "1 roles", "")
-	assertFinding(t, by, "rabbitmq: login", "ok", "RabbitMQ", "")
-	assertFinding(t, by, "rabbitmq: rights", "ok", "can publish", "")
-	assertFinding(t, by, "going round: couchdb", "not checked", "", "--worker-couchdb-url")
-	assertFinding(t, by, "going round: rabbitmq", "not checked", "", "--worker-amqp-url")
-	assertFinding(t, by, "policy", "ok", "", "")
-	assertFinding(t, by, "sockets", "ok", "", "")
+	by, exit := harness.Doctor(w, env, "--database", "results")
+	harness.AssertFinding(t, by, "lease store: reach", "ok", "Valkey", "")
+	harness.AssertFinding(t, by, "lease store: clock", "ok", "from this machine's clock", "")
+	harness.AssertFinding(t, by, "lease store: rights", "ok", "has restricted permissions", "")
+	harness.AssertFinding(t, by, "lease store: restart", "ok", "survive a restart", "")
+	harness.AssertFinding(t, by, "lease store: namespace "+w.Namespace, "ok", "open", "")
+	harness.AssertFinding(t, by, "registry", "ok", "", "")
+	harness.AssertFinding(t, by, "couchdb: reach", "ok", "version 3.5.2", "")
+	harness.AssertFinding(t, by, "couchdb: login", "ok", "as sidecar", "")
+	harness.AssertFinding(t, by, "couchdb: database results", "ok", "exists", "")
+	harness.AssertFinding(t, by, "couchdb: database results: guard", "warning", "no guard is installed", "fencerider guard install results")
+	harness.AssertFinding(t, by, "couchdb: database results: members", "ok", "1 roles", "")
+	harness.AssertFinding(t, by, "rabbitmq: login", "ok", "RabbitMQ", "")
+	harness.AssertFinding(t, by, "rabbitmq: rights", "ok", "can publish", "")
+	harness.AssertFinding(t, by, "going round: couchdb", "not checked", "", "--worker-couchdb-url")
+	harness.AssertFinding(t, by, "going round: rabbitmq", "not checked", "", "--worker-amqp-url")
+	harness.AssertFinding(t, by, "policy", "ok", "", "")
+	harness.AssertFinding(t, by, "sockets", "ok", "", "")
 	if exit != 0 {
 		t.Errorf("exit code %d: %v", exit, by)
 	}
-	if _, exit := doctor(w, env, "--database", "results", "--strict"); exit != 1 {
+	if _, exit := harness.Doctor(w, env, "--database", "results", "--strict"); exit != 1 {
 		t.Errorf("strict: exit code %d", exit)
 	}
 	out, err := w.Command(append(env, "FENCERIDER_SOCKET_DIR="+t.TempDir()), "doctor", "--database", "results").Output()
@@ -106,16 +65,16 @@ func TestDoctorChecksPermissionsThatWorkersNeed(t *testing.T) {
 		harness.MustRun(t, exec.Command("deploy/services.sh", append([]string{"ctl", leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR")}, args...)...))
 	}
 	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
-	w.Settings = []string{"FENCERIDER_AMQP_URL=" + withCredentials(w.AMQP, w.DB, w.Queue), "FENCERIDER_COUCHDB_URL=" + fakeCouchDB(t, map[string]string{
+	w.Settings = []string{"FENCERIDER_AMQP_URL=" + harness.WithCredentials(w.AMQP, w.DB, w.Queue), "FENCERIDER_COUCHDB_URL=" + harness.FakeCouchDB(t, map[string]string{
 		"/": `{}`, "/_session": `{"userCtx":{"name":"admin","roles":["_admin"]}}`, "/results": `{}`,
 		"/results/_security": `{"members":{"roles":["_admin"]},"admins":{"roles":["_admin"]}}`,
 	})}
 	for _, c := range []struct{ exchange, login, state string }{{"documents", "sidecar", "ok"}, {"*", "worker", "warning"}} {
 		harness.MustWrite(t, w.Policy, `{version: 2, defaults: {tenant_id: t, program_id: p, actor_name: a, target_namespace: n},
 			rabbit: {rules: [{exchange: "`+c.exchange+`", identity: {target_id: x}}]}}`)
-		by, _ := doctor(w, []string{"FENCERIDER_COUCH_LOGIN=" + c.login}, "--database", "results")
-		assertFinding(t, by, "couchdb: database results: members", c.state, "", "")
-		assertFinding(t, by, "rabbitmq: rights", c.state, "default exchange", "")
+		by, _ := harness.Doctor(w, []string{"FENCERIDER_COUCH_LOGIN=" + c.login}, "--database", "results")
+		harness.AssertFinding(t, by, "couchdb: database results: members", c.state, "", "")
+		harness.AssertFinding(t, by, "rabbitmq: rights", c.state, "default exchange", "")
 	}
 }
 
@@ -127,10 +86,10 @@ func TestDoctorLeavesNothingBehind(t *testing.T) {
 	before := seq()
 	file := filepath.Join(t.TempDir(), "url")
 	harness.MustWrite(t, file, w.Couch.String()+"\n")
-	by, _ := doctor(w, nil, "--worker-couchdb-url", "@"+file, "--worker-amqp-url", w.AMQP.String())
+	by, _ := harness.Doctor(w, nil, "--worker-couchdb-url", "@"+file, "--worker-amqp-url", w.AMQP.String())
 	f := by["going round: couchdb"]
 	assert.NotEqual(t, "not checked", f.State, "%+v", f)
-	assertFinding(t, by, "couchdb: database "+w.DB, "ok", "exists", "")
+	harness.AssertFinding(t, by, "couchdb: database "+w.DB, "ok", "exists", "")
 	if after := seq(); after != before {
 		t.Errorf("the database was written: %v, before %v", after, before)
 	}
@@ -150,7 +109,7 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 	// CouchDB opens a new database to administrators only. This database has no members at all.
 	w.Direct(http.MethodPut, "/_security", `{}`, http.StatusOK)
 	// This server does not know the sidecar's user.
-	turnsAway := fakeCouchDB(t, map[string]string{"/": `{"couchdb":"Welcome","version":"3.5.2"}`})
+	turnsAway := harness.FakeCouchDB(t, map[string]string{"/": `{"couchdb":"Welcome","version":"3.5.2"}`})
 	nobody := (&url.URL{Scheme: "http", Host: harness.FreeAddr(t)}).String()
 	for name, tc := range map[string]struct {
 		env                     []string
@@ -160,14 +119,14 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		"no namespace":         {[]string{"FENCERIDER_NAMESPACE=fencerider-never-made"}, nil, "lease store: namespace fencerider-never-made", "failed", "does not exist", "fencerider init"},
 		"a lost namespace":     {[]string{"FENCERIDER_NAMESPACE=fencerider-never-made"}, nil, "lease store: namespace fencerider-never-made", "failed", "does not exist", "fencerider recover"},
 		"store is away":        {[]string{"FENCERIDER_VALKEY_URL=valkey://" + harness.FreeAddr(t)}, nil, "lease store: reach", "failed", "nothing is listening", "VALKEY_URL"},
-		"store's password":     {[]string{"FENCERIDER_VALKEY_URL=" + withCredentials(w.Valkey, "nobody", "wrong-password")}, nil, "lease store: reach", "failed", "refused the username", "users.acl"},
+		"store's password":     {[]string{"FENCERIDER_VALKEY_URL=" + harness.WithCredentials(w.Valkey, "nobody", "wrong-password")}, nil, "lease store: reach", "failed", "refused the username", "users.acl"},
 		"couchdb is away":      {[]string{"FENCERIDER_COUCHDB_URL=" + nobody}, nil, "couchdb: reach", "failed", "cannot reach CouchDB", "COUCHDB_URL"},
 		"couchdb's password":   {[]string{"FENCERIDER_COUCHDB_URL=" + turnsAway}, nil, "couchdb: login", "failed", "password is wrong", "COUCHDB_PASSWORD"},
 		"registry's password":  {[]string{"FENCERIDER_REGISTRY_URL=" + turnsAway}, nil, "registry", "failed", "returned HTTP 401", "REGISTRY_URL"},
 		"no registry":          {[]string{"FENCERIDER_REGISTRY=off"}, nil, "registry", "warning", "off", "REGISTRY=couchdb"},
 		"the store's word":     {[]string{"FENCERIDER_REGISTRY=trust-store"}, nil, "registry", "warning", "tokens can repeat", "REGISTRY=couchdb"},
 		"rabbitmq is away":     {[]string{"FENCERIDER_AMQP_URL=amqp://a:b@" + harness.FreeAddr(t)}, nil, "rabbitmq: reach", "failed", "cannot reach RabbitMQ", "AMQP_URL"},
-		"rabbitmq's password":  {[]string{"FENCERIDER_AMQP_URL=" + withCredentials(w.AMQP, w.AMQP.User.Username(), "wrong-password")}, nil, "rabbitmq: login", "failed", "password is wrong", "AMQP_PASSWORD"},
+		"rabbitmq's password":  {[]string{"FENCERIDER_AMQP_URL=" + harness.WithCredentials(w.AMQP, w.AMQP.User.Username(), "wrong-password")}, nil, "rabbitmq: login", "failed", "password is wrong", "AMQP_PASSWORD"},
 		"virtual host":         {[]string{"FENCERIDER_AMQP_URL=" + strings.TrimSuffix(w.AMQP.String(), "/") + "/nowhere"}, nil, "rabbitmq: login", "failed", "virtual host", "deploy/rabbitmq"},
 		"no database":          {[]string{policy("couch: {rules: [{database: nowhere, identity: {target_id: x}}]}\n")}, nil, "couchdb: database nowhere", "failed", "does not exist", "create the database"},
 		"no members":           {nil, []string{"--database", w.DB}, "couchdb: database " + w.DB + ": members", "warning", "has no members", "deploy/couchdb"},
@@ -176,15 +135,15 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		"observe mode":         {[]string{"FENCERIDER_MODE=observe"}, nil, "mode", "warning", "nothing is fenced", "MODE=enforce"},
 		"everybody reaches it": {[]string{"FENCERIDER_COUCH_LISTEN=0.0.0.0:0", "FENCERIDER_EXPOSE=couch"}, nil, "listener couch", "warning", "other machines", "WORKERS_FILE"},
 		"no audit":             {[]string{"FENCERIDER_AUDIT_FILE="}, nil, "audit", "warning", "only to the sidecar's log", "AUDIT_FILE"},
-		"worker goes round":    {nil, []string{"--worker-couchdb-url", fakeCouchDB(t, map[string]string{"/_session": `{"userCtx":{"name":"root","roles":["_admin"]}}`})}, "going round: couchdb", "failed", "administrator", "COUCH_LOGIN=sidecar"},
+		"worker goes round":    {nil, []string{"--worker-couchdb-url", harness.FakeCouchDB(t, map[string]string{"/_session": `{"userCtx":{"name":"root","roles":["_admin"]}}`})}, "going round: couchdb", "failed", "administrator", "COUCH_LOGIN=sidecar"},
 		"worker has no user":   {nil, []string{"--worker-couchdb-url", turnsAway}, "going round: couchdb", "ok", "refuses the worker's credentials", ""},
 		"nobody is there":      {nil, []string{"--worker-couchdb-url", nobody}, "going round: couchdb", "not checked", "is not reachable", "check the URL"},
 		"worker publishes":     {nil, []string{"--worker-amqp-url", w.AMQP.String()}, "going round: rabbitmq", "failed", "can publish", "AMQP_LOGIN=sidecar"},
-		"worker cannot log in": {nil, []string{"--worker-amqp-url", withCredentials(w.AMQP, "nobody", "wrong-password")}, "going round: rabbitmq", "ok", "refuses the worker's credentials", ""},
+		"worker cannot log in": {nil, []string{"--worker-amqp-url", harness.WithCredentials(w.AMQP, "nobody", "wrong-password")}, "going round: rabbitmq", "ok", "refuses the worker's credentials", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			by, exit := doctor(w, tc.env, tc.flags...)
-			assertFinding(t, by, tc.check, tc.state, tc.found, tc.do)
+			by, exit := harness.Doctor(w, tc.env, tc.flags...)
+			harness.AssertFinding(t, by, tc.check, tc.state, tc.found, tc.do)
 			failed := false
 			for _, f := range by {
 				failed = failed || f.State == "failed"
@@ -211,34 +170,12 @@ func TestDoctorFindsAUserListThatLosesData(t *testing.T) {
 	_, rights, _ := strings.Cut(string(list), "#@PASSWORD_SHA256@ ")
 	s.Do(append([]string{"ACL", "SETUSER", "fencerider", "on", ">a-password"}, strings.Fields(strings.Replace(rights, "+acl|dryrun", "", 1))...)...)
 	s.Do("ACL", "SETUSER", "default", "reset", "off")
-	by, exit := doctor(w, []string{"FENCERIDER_VALKEY_URL=" + withCredentials(s.URL(), "fencerider", "a-password")})
-	assertFinding(t, by, "lease store: restart", "failed", "may lose leases, counters and accepted writes", "ACL SETUSER default off ~* &* +@all")
-	assertFinding(t, by, "lease store: namespace "+w.Namespace, "ok", "open", "")
+	by, exit := harness.Doctor(w, []string{"FENCERIDER_VALKEY_URL=" + harness.WithCredentials(s.URL(), "fencerider", "a-password")})
+	harness.AssertFinding(t, by, "lease store: restart", "failed", "may lose leases, counters and accepted writes", "ACL SETUSER default off ~* &* +@all")
+	harness.AssertFinding(t, by, "lease store: namespace "+w.Namespace, "ok", "open", "")
 	if exit != 1 {
 		t.Errorf("exit code %d", exit)
 	}
-}
-
-// fakeCouchDB starts a server with fixed answers by path, and returns its URL. Tests use it for
-// users and databases that the real server may not have.
-func fakeCouchDB(t *testing.T, answers map[string]string) string {
-	t.Helper()
-	srv := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
-		text, ok := answers[r.URL.Path]
-		if _, users := answers["/_session"]; !users && r.URL.Path != "/" {
-			rw.WriteHeader(http.StatusUnauthorized)
-			text, ok = `{"error":"unauthorized","reason":"Name or password is incorrect."}`, true
-		}
-		if !ok {
-			rw.WriteHeader(http.StatusNotFound)
-			text = `{"error":"not_found","reason":"missing"}`
-		}
-		_, _ = rw.Write([]byte(text))
-	}))
-	t.Cleanup(srv.Close)
-	u, err := url.Parse(srv.URL)
-	require.NoError(t, err)
-	return withCredentials(u, "sidecar", "password")
 }
 
 func TestDoctorChecksRoles(t *testing.T) {
@@ -260,19 +197,19 @@ func TestDoctorChecksRoles(t *testing.T) {
 		"members":                 {map[string]string{"/": about, "/_session": session(`"sidecar"`, ""), "/results": db, "/results/_security": closed}, "couchdb: database results: members", "ok", "1 roles", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			by, _ := doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + fakeCouchDB(t, tc.answers), "FENCERIDER_REGISTRY=off", "FENCERIDER_COUCH_LOGIN=sidecar"}, "--database", "results")
-			assertFinding(t, by, tc.check, tc.state, tc.found, tc.do)
+			by, _ := harness.Doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + harness.FakeCouchDB(t, tc.answers), "FENCERIDER_REGISTRY=off", "FENCERIDER_COUCH_LOGIN=sidecar"}, "--database", "results")
+			harness.AssertFinding(t, by, tc.check, tc.state, tc.found, tc.do)
 		})
 	}
 	// The worker can log in to CouchDB directly. Once the database has a guard, and once it has none.
-	url := fakeCouchDB(t, map[string]string{"/": about, "/_session": session(`"worker"`, `"workers"`), "/results": db})
-	by, _ := doctor(w, nil, "--database", "results", "--worker-couchdb-url", url)
-	assertFinding(t, by, "going round: couchdb: results", "failed", "no up-to-date guard", "guard install results")
+	url := harness.FakeCouchDB(t, map[string]string{"/": about, "/_session": session(`"worker"`, `"workers"`), "/results": db})
+	by, _ := harness.Doctor(w, nil, "--database", "results", "--worker-couchdb-url", url)
+	harness.AssertFinding(t, by, "going round: couchdb: results", "failed", "no up-to-date guard", "guard install results")
 	w.Direct(http.MethodGet, "", "", http.StatusOK)
 	out, err := w.Command(nil, "guard", "install", w.DB).CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	url = fakeCouchDB(t, map[string]string{"/": about, "/_session": session(`"worker"`, `"workers"`), "/" + w.DB: db})
-	by, _ = doctor(w, nil, "--database", w.DB, "--worker-couchdb-url", url)
-	assertFinding(t, by, "going round: couchdb: "+w.DB, "ok", "the guard refuses", "")
-	assertFinding(t, by, "couchdb: database "+w.DB+": guard", "ok", "installed", "")
+	url = harness.FakeCouchDB(t, map[string]string{"/": about, "/_session": session(`"worker"`, `"workers"`), "/" + w.DB: db})
+	by, _ = harness.Doctor(w, nil, "--database", w.DB, "--worker-couchdb-url", url)
+	harness.AssertFinding(t, by, "going round: couchdb: "+w.DB, "ok", "the guard refuses", "")
+	harness.AssertFinding(t, by, "couchdb: database "+w.DB+": guard", "ok", "installed", "")
 }

@@ -23,9 +23,9 @@ func TestDoctorCountsDeadLettersWithoutTheManagementAPI(t *testing.T) {
 	harness.MustWrite(t, policy, "{version: 2, rabbit: {acks: [{queue: "+w.Queue+", key: id}]}}")
 	check, settings := "rabbitmq: dead letters in "+dead, []string{"FENCERIDER_POLICY_FILE=" + policy}
 
-	by, _ := doctor(w, settings)
+	by, _ := harness.Doctor(w, settings)
 	assert.NotContains(t, by, check, "without a queue of dead letters")
-	assertFinding(t, by, "rabbitmq: rights", "ok", "", "")
+	harness.AssertFinding(t, by, "rabbitmq: rights", "ok", "", "")
 
 	_, err := w.Channel.QueueDeclare(dead, true, false, false, false, nil)
 	require.NoError(t, err)
@@ -38,9 +38,9 @@ func TestDoctorCountsDeadLettersWithoutTheManagementAPI(t *testing.T) {
 		return err == nil && q.Messages == 2
 	})
 
-	by, _ = doctor(w, settings)
-	assertFinding(t, by, check, "warning", "2 messages", "dead-letters list "+w.Queue)
-	assertFinding(t, by, check, "warning", "2 messages", "dead-letters resend "+w.Queue)
+	by, _ = harness.Doctor(w, settings)
+	harness.AssertFinding(t, by, check, "warning", "2 messages", "dead-letters list "+w.Queue)
+	harness.AssertFinding(t, by, check, "warning", "2 messages", "dead-letters resend "+w.Queue)
 }
 
 // RabbitMQ refuses such a declaration from 4.2.6 on, and no earlier version does. So a link gives the broker's answer.
@@ -52,9 +52,9 @@ func TestDoctorSaysThatItMayNotCountDeadLetters(t *testing.T) {
 	refusing := *w.AMQP
 	refusing.Host = refuseMissingQueues(t, w.AMQP.Host)
 
-	by, _ := doctor(w, []string{"FENCERIDER_POLICY_FILE=" + policy, "FENCERIDER_AMQP_URL=" + refusing.String()})
+	by, _ := harness.Doctor(w, []string{"FENCERIDER_POLICY_FILE=" + policy, "FENCERIDER_AMQP_URL=" + refusing.String()})
 
-	assertFinding(t, by, "rabbitmq: dead letters in "+dead, "not checked", "lacks permission to check", "--rabbitmq-management-url")
+	harness.AssertFinding(t, by, "rabbitmq: dead letters in "+dead, "not checked", "lacks permission to check", "--rabbitmq-management-url")
 }
 
 // refuseMissingQueues returns a link to a broker that turns each close of a channel into the refusal of a permission.

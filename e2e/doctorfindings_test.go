@@ -27,7 +27,7 @@ func TestRestartWithoutARegistryNamesRecoverEverywhere(t *testing.T) {
 
 	own.Restart()
 	for _, s := range []*harness.Sidecar{idle, w.Start("guarded")} {
-		waitForAlert(s, "forgotten")
+		harness.WaitForAlert(s, "forgotten")
 		ready, checks := s.Readiness()
 		_, status := s.RunCommand("status")
 		assert.False(t, ready)
@@ -36,17 +36,17 @@ func TestRestartWithoutARegistryNamesRecoverEverywhere(t *testing.T) {
 			assert.NotContains(t, text, "verified against the registry")
 		}
 	}
-	by, _ := doctor(w, nil)
-	assertFinding(t, by, "lease store: namespace "+w.Namespace, "failed", "has restarted", remedy)
+	by, _ := harness.Doctor(w, nil)
+	harness.AssertFinding(t, by, "lease store: namespace "+w.Namespace, "failed", "has restarted", remedy)
 	assert.NotContains(t, by, "lease store: shards")
-	assert.Contains(t, runRecover(w, "--dry-run")["closed"], "restarted or failed over")
+	assert.Contains(t, harness.RunRecover(w, "--dry-run")["closed"], "restarted or failed over")
 
-	publishJobs(w, w.Queue, "x")
-	_, jobs := startConsumer(idle, w.Queue, 1)
-	runRecover(w)
+	harness.PublishJobs(w, w.Queue, "x")
+	_, jobs := harness.StartConsumer(idle, w.Queue, 1)
+	harness.RunRecover(w)
 	idle.WaitReady()
-	waitUntilCounterIncrements(t, idle, decodeJob(t, awaitJob(w, jobs)))
-	require.Greater(t, w.DocumentToken("x"), uint64(epochTokens))
+	harness.WaitUntilCounterIncrements(t, idle, harness.DecodeJob(t, harness.AwaitJob(w, jobs)))
+	require.Greater(t, w.DocumentToken("x"), uint64(harness.EpochTokens))
 }
 
 func TestInitCanBeRepeatedAfterItsRemedyHasRaisedTheEpoch(t *testing.T) {
@@ -70,7 +70,7 @@ func TestInitCanBeRepeatedAfterItsRemedyHasRaisedTheEpoch(t *testing.T) {
 	requireExit(0, "already exists", "init", "--epoch", "1")
 	requireExit(0, "already exists", "init", "--epoch", "3")
 	w.StartWithLease("guarded", "target").MustPut("one", `{}`)
-	assert.Greater(t, w.DocumentToken("one"), uint64(3*epochTokens))
+	assert.Greater(t, w.DocumentToken("one"), uint64(3*harness.EpochTokens))
 
 	own.Do("DEL", "{"+w.Namespace+":s0}:marker")
 	requireExit(2, "its first shard is missing", "init")
@@ -82,30 +82,30 @@ func TestDoctorSkipsChecksThatAProviderHides(t *testing.T) {
 		own := harness.NewStore(t)
 		w := own.World()
 		own.Do("ACL", "SETUSER", user, "on", ">a-password", "~*", "resetchannels", "+@all", "-acl", "-config", "-bgrewriteaof")
-		address := "FENCERIDER_VALKEY_URL=" + withCredentials(own.URL(), user, "a-password")
+		address := "FENCERIDER_VALKEY_URL=" + harness.WithCredentials(own.URL(), user, "a-password")
 
 		s := w.StartWithLease("guarded", "target", address)
-		by, _ := doctor(w, []string{address})
+		by, _ := harness.Doctor(w, []string{address})
 
 		assert.NotContains(t, s.Logs(), `"alert":"replay"`)
-		assertFinding(t, by, "lease store: restart", "not checked", "could not determine what survives", "")
-		assertFinding(t, by, "lease store: rights", "not checked", "whether the sidecar's Valkey user can erase the lease store", "users.acl")
-		assertFinding(t, by, "lease store: notices", "warning", "cannot use pub/sub", "SUBSCRIBE")
+		harness.AssertFinding(t, by, "lease store: restart", "not checked", "could not determine what survives", "")
+		harness.AssertFinding(t, by, "lease store: rights", "not checked", "whether the sidecar's Valkey user can erase the lease store", "users.acl")
+		harness.AssertFinding(t, by, "lease store: notices", "warning", "cannot use pub/sub", "SUBSCRIBE")
 	}
 }
 
 func TestDoctorWarnsWithoutAReplicaToSpare(t *testing.T) {
 	t.Parallel()
-	primary := newManagedNode(t)
-	primary.addReplica(t)
+	primary := harness.NewManagedNode(t)
+	primary.AddReplica(t)
 	w := primary.World("FENCERIDER_VALKEY_DURABILITY=replicas")
 	awaitFinding(w, nil, "lease store: replicas", "warning", "in sync: 1, required: 1")
 
-	primary.addReplica(t)
+	primary.AddReplica(t)
 	awaitFinding(w, nil, "lease store: replicas", "ok", "in sync: 2, required: 1")
 	awaitFinding(w, []string{"FENCERIDER_VALKEY_MIN_REPLICAS=2"}, "lease store: replicas", "warning", "would stop all work")
 
-	primary.addReplica(t)
+	primary.AddReplica(t)
 	awaitFinding(w, nil, "lease store: replicas", "ok", "in sync: 3, required: 2")
 	awaitFinding(w, []string{"FENCERIDER_VALKEY_MIN_REPLICAS=1"}, "lease store: replicas", "warning", "two primaries")
 	awaitFinding(w, []string{"FENCERIDER_VALKEY_MIN_REPLICAS=4"}, "lease store: replicas", "warning", "in sync: 3, required: 4")
@@ -135,9 +135,9 @@ func TestDoctorPassesNoWorkerWhoseAccessItCannotSee(t *testing.T) {
 	harness.MustRun(t, w.Command(nil, "guard", "install", w.DB))
 	const check = "going round: couchdb"
 
-	withoutDatabase := fakeCouchDB(t, map[string]string{"/_session": `{"userCtx":{"name":"worker","roles":[]}}`})
-	by, _ := doctor(w, nil, "--database", w.DB, "--worker-couchdb-url", withoutDatabase)
-	assertFinding(t, by, check+": "+w.DB, "not checked", "does not exist", "check --worker-couchdb-url")
+	withoutDatabase := harness.FakeCouchDB(t, map[string]string{"/_session": `{"userCtx":{"name":"worker","roles":[]}}`})
+	by, _ := harness.Doctor(w, nil, "--database", w.DB, "--worker-couchdb-url", withoutDatabase)
+	harness.AssertFinding(t, by, check+": "+w.DB, "not checked", "does not exist", "check --worker-couchdb-url")
 
 	withoutSession := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/_session" {
@@ -146,8 +146,8 @@ func TestDoctorPassesNoWorkerWhoseAccessItCannotSee(t *testing.T) {
 		_, _ = io.WriteString(rw, "{}")
 	}))
 	defer withoutSession.Close()
-	by, _ = doctor(w, nil, "--database", w.DB, "--worker-couchdb-url", withoutSession.URL)
-	assertFinding(t, by, check, "not checked", "which user the worker's credentials belong to", "")
+	by, _ = harness.Doctor(w, nil, "--database", w.DB, "--worker-couchdb-url", withoutSession.URL)
+	harness.AssertFinding(t, by, check, "not checked", "which user the worker's credentials belong to", "")
 	assert.NotContains(t, by, check+": "+w.DB)
 }
 
@@ -155,7 +155,7 @@ func TestDoctorPassesNoWorkerWhoseAccessItCannotSee(t *testing.T) {
 func awaitFinding(w *harness.World, settings []string, check, state, found string) {
 	w.T.Helper()
 	leasetest.Eventually(w.T, check+" is "+state, func() error {
-		if by, _ := doctor(w, settings); by[check].State != state || !strings.Contains(by[check].Found, found) {
+		if by, _ := harness.Doctor(w, settings); by[check].State != state || !strings.Contains(by[check].Found, found) {
 			return fmt.Errorf("found %+v", by[check])
 		}
 		return nil
@@ -174,7 +174,7 @@ func TestDoctorKnowsOfTheRunningSidecar(t *testing.T) {
 	s := w.StartWith("guarded", nil, []string{"run", "--policy", file}, "FENCERIDER_VALKEY_URL="+via)
 	s.WaitReady()
 	awaitFinding(w, nil, "policy", "not checked", "a running sidecar has a policy")
-	by, _ := doctor(w, nil, "--policy", file)
+	by, _ := harness.Doctor(w, nil, "--policy", file)
 	assert.NotContains(t, by, "policy in force")
 
 	harness.MustWrite(t, file, "version: 1\nrabbit: {unmatched: pass}\n")
@@ -235,7 +235,7 @@ rabbit:
 	w.Settings = []string{"FENCERIDER_LEASE_ACTOR_NAME=", "FENCERIDER_TTL_DEFAULT=2m"}
 	s := w.Start("guarded")
 	s.WaitReady()
-	_, jobs := startConsumer(s, w.Queue, 1)
+	_, jobs := harness.StartConsumer(s, w.Queue, 1)
 	shows := func(text, command, target string) {
 		t.Helper()
 		leasetest.Eventually(t, command+" finds "+target, func() error {
@@ -247,8 +247,8 @@ rabbit:
 	}
 
 	for _, target := range []string{page, "plain"} {
-		publishJobs(w, w.Queue, target)
-		d := awaitJob(w, jobs)
+		harness.PublishJobs(w, w.Queue, target)
+		d := harness.AwaitJob(w, jobs)
 		shows("crawler", "inspect", target)
 		shows("crawler", "list", target)
 

@@ -17,9 +17,9 @@ func TestDoctorAdvisesAGuardThatSuitsThePolicy(t *testing.T) {
 	w := harness.NewWorld(t)
 	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
 	check := "couchdb: database " + w.DB + ": guard"
-	examine := func(rules string, flags ...string) map[string]finding {
+	examine := func(rules string, flags ...string) map[string]harness.Finding {
 		harness.MustWrite(t, w.Policy, "{version: 2, couch: {"+rules+"}}")
-		by, _ := doctor(w, []string{"FENCERIDER_POLICY_FILE=" + w.Policy}, append(flags, "--database", w.DB)...)
+		by, _ := harness.Doctor(w, []string{"FENCERIDER_POLICY_FILE=" + w.Policy}, append(flags, "--database", w.DB)...)
 		return by
 	}
 	follow := func(advice string) {
@@ -30,22 +30,22 @@ func TestDoctorAdvisesAGuardThatSuitsThePolicy(t *testing.T) {
 	}
 	const exempt = `rules: [{database: "*", documents: "note:*", fence: off}, {database: "*", key: id}]`
 
-	assertFinding(t, examine(exempt), check, "warning", "no guard is installed", "guard install "+w.DB+" --adopt,")
+	harness.AssertFinding(t, examine(exempt), check, "warning", "no guard is installed", "guard install "+w.DB+" --adopt,")
 
 	follow("fencerider guard install --late --skew 5s " + w.DB)
-	assertFinding(t, examine(`rules: [{database: "*", key: id, locks: shared}]`), check, "warning", "may refuse", "--shared --late")
-	assertFinding(t, examine(`unmatched: pass`), check, "warning", "may refuse", "--adopt --late")
-	assertFinding(t, examine(`rules: [{database: "*", key: id, unidentified: pass}]`), check, "warning", "may refuse", "--adopt --late")
+	harness.AssertFinding(t, examine(`rules: [{database: "*", key: id, locks: shared}]`), check, "warning", "may refuse", "--shared --late")
+	harness.AssertFinding(t, examine(`unmatched: pass`), check, "warning", "may refuse", "--adopt --late")
+	harness.AssertFinding(t, examine(`rules: [{database: "*", key: id, unidentified: pass}]`), check, "warning", "may refuse", "--adopt --late")
 	by := examine(exempt)
-	assertFinding(t, by, check, "failed", "refuses documents", "--adopt --late --skew 5s,")
+	harness.AssertFinding(t, by, check, "failed", "refuses documents", "--adopt --late --skew 5s,")
 
 	follow(by[check].Do)
-	worker := fakeCouchDB(t, map[string]string{"/_session": `{"ok":true,"userCtx":{"name":"worker"}}`, "/" + w.DB: `{"db_name":"results"}`})
+	worker := harness.FakeCouchDB(t, map[string]string{"/_session": `{"ok":true,"userCtx":{"name":"worker"}}`, "/" + w.DB: `{"db_name":"results"}`})
 	by = examine(exempt, "--worker-couchdb-url", worker)
-	assertFinding(t, by, check, "ok", "installed", "")
-	assertFinding(t, by, "going round: couchdb: "+w.DB, "warning", "only documents that have a stamp", "COUCH_LOGIN")
+	harness.AssertFinding(t, by, check, "ok", "installed", "")
+	harness.AssertFinding(t, by, "going round: couchdb: "+w.DB, "warning", "only documents that have a stamp", "COUCH_LOGIN")
 
 	s := w.Start("plain")
 	s.WaitReady()
-	assert.Equal(t, http.StatusCreated, sendThrough(s, http.MethodPut, "/note:1", `{}`).Code)
+	assert.Equal(t, http.StatusCreated, harness.SendThrough(s, http.MethodPut, "/note:1", `{}`).Code)
 }

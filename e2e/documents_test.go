@@ -43,21 +43,6 @@ var kinds = []documentKind{
 	{name: "job terminal state", id: "job:2", stands: `{"target_id":"target","state":"running"}`, stale: `{"target_id":"target","state":"failed","_rev":"REV"}`},
 }
 
-// sendThrough sends a request of a worker through the sidecar.
-func sendThrough(s *harness.Sidecar, method, path, body string, header ...string) harness.Response {
-	s.World.T.Helper()
-	r, err := http.NewRequest(method, "http://"+s.Couch+"/"+s.World.DB+path, strings.NewReader(body))
-	require.NoError(s.World.T, err)
-	s.World.SetCredentials(r)
-	r.Header.Set("Content-Type", "application/json")
-	for i := 0; i+1 < len(header); i += 2 {
-		r.Header.Set(header[i], header[i+1])
-	}
-	a, err := s.World.Send(r)
-	require.NoError(s.World.T, err)
-	return a
-}
-
 func TestStaleHolderOfEveryKindOfDocument(t *testing.T) {
 	t.Parallel()
 	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
@@ -89,7 +74,7 @@ func TestStaleHolderOfEveryKindOfDocument(t *testing.T) {
 			}
 			rev := revs[k.id]
 
-			r := sendThrough(a, method, strings.ReplaceAll(path, "REV", rev), strings.ReplaceAll(k.stale, "REV", rev), "Destination", k.id)
+			r := harness.SendThrough(a, method, strings.ReplaceAll(path, "REV", rev), strings.ReplaceAll(k.stale, "REV", rev), "Destination", k.id)
 			assert.Equal(t, http.StatusForbidden, r.Code, "%+v", r)
 			assert.Equal(t, "lease_lost", r.Header.Get("Fencerider-Code"), "%+v", r)
 			assert.Equal(t, "forbidden", r.JSON()["error"], "%+v", r)
@@ -102,7 +87,7 @@ func TestStaleHolderOfEveryKindOfDocument(t *testing.T) {
 			}
 
 			// The successor may do the same write.
-			r = sendThrough(b, method, strings.ReplaceAll(path, "REV", rev), strings.ReplaceAll(strings.ReplaceAll(k.stale, "REV", rev), "stale", "successor"), "Destination", k.id)
+			r = harness.SendThrough(b, method, strings.ReplaceAll(path, "REV", rev), strings.ReplaceAll(strings.ReplaceAll(k.stale, "REV", rev), "stale", "successor"), "Destination", k.id)
 			if r.Code != http.StatusCreated && r.Code != http.StatusOK {
 				t.Fatalf("successor: %+v", r)
 			}
@@ -118,11 +103,11 @@ func TestStaleHolderOfEveryKindOfDocument(t *testing.T) {
 
 	// Reads need no lease.
 	for _, path := range []string{"/target:1", "/result:2/page", "/_all_docs?include_docs=true", "/_changes"} {
-		if r := sendThrough(a, http.MethodGet, path, ""); r.Code != http.StatusOK {
+		if r := harness.SendThrough(a, http.MethodGet, path, ""); r.Code != http.StatusOK {
 			t.Errorf("a read after the loss: %+v", r)
 		}
 	}
-	if r := sendThrough(a, http.MethodPost, "/_all_docs", `{"keys":["job:1"]}`); r.Code != http.StatusOK {
+	if r := harness.SendThrough(a, http.MethodPost, "/_all_docs", `{"keys":["job:1"]}`); r.Code != http.StatusOK {
 		t.Errorf("a read after the loss: %+v", r)
 	}
 
@@ -159,7 +144,7 @@ func TestStoppedUploadNeverLandsAfterItsSuccessor(t *testing.T) {
 
 			a.ArmFailpoint(p.name)
 			body := strings.Repeat("upload", uploadSize()/6)
-			uploaded := harness.Async(t, func() harness.Response { return sendThrough(a, http.MethodPut, "/shared/page?rev="+rev, body) })
+			uploaded := harness.Async(t, func() harness.Response { return harness.SendThrough(a, http.MethodPut, "/shared/page?rev="+rev, body) })
 			a.WaitForFailpoint(p.name)
 			a.Signal(syscall.SIGSTOP)
 
@@ -177,7 +162,7 @@ func TestStoppedUploadNeverLandsAfterItsSuccessor(t *testing.T) {
 			}
 
 			next, _ := now.JSON()["_rev"].(string)
-			r = sendThrough(b, http.MethodPut, "/shared/page?rev="+next, "successor")
+			r = harness.SendThrough(b, http.MethodPut, "/shared/page?rev="+next, "successor")
 			require.Equal(t, http.StatusCreated, r.Code, "%+v", r)
 
 			a.ReleaseFailpoint(p.name)

@@ -21,7 +21,7 @@ func TestCreationInDoubtIsKnownToEverySidecar(t *testing.T) {
 	killedAt(a, "couch.after-begin", func() { _, _ = a.Put("doc", `{}`) })
 	w.StartWithLease("guarded", "target").Stop()
 	c := w.StartWithLease("guarded", "target")
-	r := sendThrough(c, http.MethodDelete, fmt.Sprint("/doc?rev=", documentField(w, "doc", "_rev", http.StatusOK)), "")
+	r := harness.SendThrough(c, http.MethodDelete, fmt.Sprint("/doc?rev=", documentField(w, "doc", "_rev", http.StatusOK)), "")
 	assert.Equal(t, http.StatusServiceUnavailable, r.Code, "%+v", r)
 	assert.Equal(t, true, r.JSON()["retryable"], "%+v", r)
 	w.Direct(http.MethodGet, "/doc", "", http.StatusOK)
@@ -64,10 +64,10 @@ func TestDoctorTellsWhereSettlementCanWrite(t *testing.T) {
 		{string(writers), "fencerider-reader", "failed", "cannot write", "role fencerider"},
 		{"function (n, o, user) { if (n.by !== user.name) throw 'no'; }", "fencerider", "warning", "_design/rules", "FENCERIDER_COUCH_LOGIN"},
 	} {
-		by, _ := doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + fakeCouchDB(t, map[string]string{
+		by, _ := harness.Doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + harness.FakeCouchDB(t, map[string]string{
 			"/": `{}`, "/results": `{}`, "/_session": fmt.Sprintf(`{"userCtx":{"name":"sidecar","roles":[%q]}}`, c.role),
 			"/results/_all_docs": fmt.Sprintf(`{"rows":[{"id":"_design/rules","doc":{"validate_doc_update":%q}}]}`, c.function),
 		})}, "--database", "results")
-		assertFinding(t, by, "couchdb: database results: settlement", c.state, c.found, c.do)
+		harness.AssertFinding(t, by, "couchdb: database results: settlement", c.state, c.found, c.do)
 	}
 }

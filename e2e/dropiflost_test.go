@@ -8,16 +8,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/starintel/fencerider/fence"
-	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
-
-// messageWithLease returns a message that names the lease of a job.
-func messageWithLease(job amqp091.Delivery, body string, dropIfLost bool) amqp091.Publishing {
-	headers := amqp091.Table{fence.HeaderLease: job.Headers[jobs.HeaderJobLease], "target": "x", "x-fencerider-drop-if-lost": dropIfLost}
-	return amqp091.Publishing{Headers: headers, Body: []byte(body)}
-}
 
 func TestUnfencedDropIfLostMessageOfStaleAttemptIsDiscarded(t *testing.T) {
 	t.Parallel()
@@ -41,13 +34,13 @@ func TestUnfencedDropIfLostMessageOfStaleAttemptIsDiscarded(t *testing.T) {
 			t.Parallel()
 			x := newStaleTask(t)
 			w, ch := x.World, plainChannel(x.Sidecar)
-			waitForJobStatus(x.Sidecar, "may still be running")
+			harness.WaitForJobStatus(x.Sidecar, "may still be running")
 			require.NoError(t, x.lost.Ack(false))
-			second := awaitJob(w, x.jobs)
+			second := harness.AwaitJob(w, x.jobs)
 
-			send(t, ch, w.Queue, messageWithLease(x.lost, "stale", true))
-			send(t, ch, w.Queue, messageWithLease(x.lost, "only named", false))
-			send(t, ch, w.Queue, messageWithLease(second, "healthy", true))
+			send(t, ch, w.Queue, harness.MessageWithLease(x.lost, "stale", true))
+			send(t, ch, w.Queue, harness.MessageWithLease(x.lost, "only named", false))
+			send(t, ch, w.Queue, harness.MessageWithLease(second, "healthy", true))
 
 			leasetest.Eventually(t, "two messages arrive", func() bool { return w.QueueDepth(w.Queue) >= 2 })
 			arrived := w.DrainQueue()
@@ -72,17 +65,17 @@ func TestMessageIsDiscardedIfLeaseIsLostBeforeCommit(t *testing.T) {
 	t.Parallel()
 	x := newStaleTask(t)
 	w, ch := x.World, plainChannel(x.Sidecar)
-	waitForJobStatus(x.Sidecar, "may still be running")
+	harness.WaitForJobStatus(x.Sidecar, "may still be running")
 	require.NoError(t, x.lost.Ack(false))
-	second := awaitJob(w, x.jobs)
+	second := harness.AwaitJob(w, x.jobs)
 	require.NoError(t, ch.Tx())
-	require.NoError(t, ch.Publish("", w.Queue, false, false, messageWithLease(second, "stale", true)))
-	require.NoError(t, ch.Publish("", w.Queue, false, false, messageWithLease(second, "only named", false)))
+	require.NoError(t, ch.Publish("", w.Queue, false, false, harness.MessageWithLease(second, "stale", true)))
+	require.NoError(t, ch.Publish("", w.Queue, false, false, harness.MessageWithLease(second, "only named", false)))
 	require.NoError(t, ch.Qos(1, 0, false), "the sidecar has both messages")
 
 	require.NoError(t, x.ch.Close())
 	require.NoError(t, ch.TxCommit())
 
-	requireOnlyResult(w, "only named")
+	harness.RequireOnlyResult(w, "only named")
 	assert.InDelta(t, 1, x.Metric(`fencerider_unfenced_writes_total{adapter="rabbit"}`), 0)
 }

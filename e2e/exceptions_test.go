@@ -90,8 +90,8 @@ func TestForgottenMessageOfAJobFollowsThatOfTheNextJob(t *testing.T) {
 	second.WaitReady()
 	startJob := func(s *harness.Sidecar) *harness.Worker {
 		w.QueueJobs("x")
-		_, jobs := startConsumer(s, w.Queue+"-jobs", 1)
-		awaitJob(w, jobs)
+		_, jobs := harness.StartConsumer(s, w.Queue+"-jobs", 1)
+		harness.AwaitJob(w, jobs)
 		return s.Worker()
 	}
 	publish := func(k *harness.Worker, body string) *amqp091.DeferredConfirmation {
@@ -155,7 +155,7 @@ func TestForgottenWriteIsLostWithItsSidecar(t *testing.T) {
 	s, answer := withForgottenWrite(t, "2s")
 
 	s.SignalAndWait(syscall.SIGKILL)
-	waitUntilWritable(s.World.StartWithLease("guarded", "target"), "next")
+	harness.WaitUntilWritable(s.World.StartWithLease("guarded", "target"), "next")
 
 	assert.Zero(t, harness.Receive(t, "the end of the request", answer).Code)
 	s.World.Direct(http.MethodGet, "/old", "", http.StatusNotFound)

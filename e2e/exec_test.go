@@ -186,7 +186,7 @@ func TestStandbyOfExecStopsWithZeroAndAScheduledJobNeedNotWait(t *testing.T) {
 	command := []string{"exec", "--target", "nightly", "--", "false"}
 
 	standby := w.StartWith("guarded", nil, command)
-	waitForPageText(t, standby, processLabel(holder))
+	harness.WaitForPageText(t, standby, harness.ProcessLabel(holder))
 	standby.Signal(syscall.SIGTERM)
 	assert.Zero(t, standby.WaitExitCode())
 

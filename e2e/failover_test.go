@@ -183,7 +183,7 @@ func TestStoreFailures(t *testing.T) {
 			w.Direct(http.MethodGet, "/two", "", http.StatusNotFound)
 
 			tc.end(t, own)
-			waitUntilWritable(s, "three")
+			harness.WaitUntilWritable(s, "three")
 			leasetest.Eventually(t, "it is ready", func() bool { ok, _ := s.Readiness(); return ok })
 			s.Worker().MustPublish("m2")
 			if got := w.DocumentToken("three"); got != 1 {
@@ -240,7 +240,7 @@ func TestStoreClockJumpsOrStops(t *testing.T) {
 			other.Signal(syscall.SIGKILL)
 
 			own.SetClock("0")
-			waitUntilWritable(s, "two")
+			harness.WaitUntilWritable(s, "two")
 			leasetest.Eventually(t, "it is ready", func() bool { ok, _ := s.Readiness(); return ok })
 			v := harness.OutOfOrderChanges(w.Changes())
 			assert.Empty(t, v, strings.Join(v, "\n"))

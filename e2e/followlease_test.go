@@ -89,8 +89,8 @@ func newFollowFixture(t *testing.T, rule ...string) followFixture {
 	x.WaitReady()
 	w.QueueJobs("a")
 	var deliveries <-chan amqp091.Delivery
-	x.channel, deliveries = startConsumer(x.Sidecar, w.Queue+"-jobs", 1)
-	x.delivery = awaitJob(w, deliveries)
+	x.channel, deliveries = harness.StartConsumer(x.Sidecar, w.Queue+"-jobs", 1)
+	x.delivery = harness.AwaitJob(w, deliveries)
 	x.events, x.lease = filepath.Join(x.Dir, "s", "events.sock"), fmt.Sprint(x.delivery.Headers[jobs.HeaderJobLease])
 	return x
 }

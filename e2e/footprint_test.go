@@ -124,7 +124,7 @@ func TestJobFootprintUnderEveryOption(t *testing.T) {
 			work := func(n int) int64 {
 				for range n {
 					w.QueueJobs("a")
-					ch, deliveries := startConsumer(s, w.Queue+"-jobs", 1)
+					ch, deliveries := harness.StartConsumer(s, w.Queue+"-jobs", 1)
 					d := harness.Receive(t, "the job", deliveries)
 					tc.work(measuredJob{t, s, k, d})
 					if tc.nack {

@@ -24,8 +24,8 @@ func putInto(t *testing.T, s *harness.Sidecar, database, id string) {
 
 func TestDroppedResultNamesADatabaseWithASlash(t *testing.T) {
 	t.Parallel()
-	s := startWithPolicy(t, keyedPolicy)
-	job := takeFromNewQueue(t, s, "-jobs", `{"t":"x"}`)
+	s := harness.StartWithPolicy(t, harness.KeyedPolicy)
+	job := harness.TakeFromNewQueue(t, s, "-jobs", `{"t":"x"}`)
 
 	putInto(t, s, "shop/orders", "a")
 	require.NoError(t, job.Ack(false))
@@ -36,7 +36,7 @@ func TestDroppedResultNamesADatabaseWithASlash(t *testing.T) {
 
 func TestObserveModeNamesAWholeDocument(t *testing.T) {
 	t.Parallel()
-	s := startWithPolicy(t, keyedPolicy, "FENCERIDER_MODE=observe")
+	s := harness.StartWithPolicy(t, harness.KeyedPolicy, "FENCERIDER_MODE=observe")
 	long := "https://example.com/" + strings.Repeat("é", 200)
 
 	putInto(t, s, "shop/orders", long)

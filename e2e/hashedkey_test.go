@@ -32,16 +32,16 @@ rabbit: {acks: [{queue: "*", identity: {target_id: "host-{sha256:body}"}, acquir
 	for ended := range 2 {
 		require.NoError(t, w.Channel.Publish("", w.Queue, false, false, amqp091.Publishing{Body: []byte(key)}))
 		job := harness.Receive(t, "a job", jobs)
-		waitForCommandOutput(s, "lease inspect --target "+key, target)
-		waitForCommandOutput(s, "lease list --namespace ns --target "+key, target)
+		harness.WaitForCommandOutput(s, "lease inspect --target "+key, target)
+		harness.WaitForCommandOutput(s, "lease list --namespace ns --target "+key, target)
 		require.NoError(t, job.Ack(false))
-		waitForCommandOutput(s, "lease history --target "+key, fmt.Sprint("released ", ended+1))
+		harness.WaitForCommandOutput(s, "lease history --target "+key, fmt.Sprint("released ", ended+1))
 	}
 
-	_, cursor, _ := strings.Cut(waitForCommandOutput(s, "lease history --limit 1 --target "+key, "next page: "), "next page: ")
-	waitForCommandOutput(s, "lease history --target "+key+" "+cursor, "released 1")
-	waitForCommandOutput(s, "audit search --target "+key, target)
-	assert.NotContains(t, waitForCommandOutput(s, "lease history --target other.org", "ENDED"), "released")
+	_, cursor, _ := strings.Cut(harness.WaitForCommandOutput(s, "lease history --limit 1 --target "+key, "next page: "), "next page: ")
+	harness.WaitForCommandOutput(s, "lease history --target "+key+" "+cursor, "released 1")
+	harness.WaitForCommandOutput(s, "audit search --target "+key, target)
+	assert.NotContains(t, harness.WaitForCommandOutput(s, "lease history --target other.org", "ENDED"), "released")
 
 	s.Stop()
 	_, out := harness.ExitCode(w.Command([]string{"FENCERIDER_POLICY_FILE=" + w.Policy}, "audit", "search", "--target", key))

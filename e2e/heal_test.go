@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"fmt"
-	"net/http"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -18,7 +17,7 @@ import (
 func waitForRecoveryReport(t *testing.T, s *harness.Sidecar, file, what string) {
 	t.Helper()
 	leasetest.Eventually(t, "the audit says: "+what, func() bool {
-		for _, e := range auditRecords(t, file, "target_lease_recover") {
+		for _, e := range harness.AuditRecords(t, file, "target_lease_recover") {
 			if e["code"] == "recovery_healed" && strings.Contains(fmt.Sprint(e["reason"]), what) {
 				return true
 			}
@@ -26,15 +25,6 @@ func waitForRecoveryReport(t *testing.T, s *harness.Sidecar, file, what string) 
 		return false
 	})
 	assert.Contains(t, s.Logs(), `"alert":"healed"`)
-}
-
-// waitUntilCounterIncrements repeats the write of a job until the store accepts writes.
-func waitUntilCounterIncrements(t *testing.T, s *harness.Sidecar, j job) {
-	t.Helper()
-	leasetest.Eventually(t, "the job writes", func() bool {
-		r, err := incrementCounter(s, j, 0)
-		return err == nil && r.Code == http.StatusCreated
-	})
 }
 
 func TestJobsContinueAfterTheStoreHasLostGrants(t *testing.T) {
@@ -46,10 +36,10 @@ func TestJobsContinueAfterTheStoreHasLostGrants(t *testing.T) {
 	s := w.Start("guarded", "FENCERIDER_AUDIT_FILE="+file)
 	s.WaitReady()
 	work := func() uint64 {
-		publishJobs(w, w.Queue, "x")
-		ch, jobs := startConsumer(s, w.Queue, 1)
-		d := awaitJob(w, jobs)
-		waitUntilCounterIncrements(t, s, decodeJob(t, d))
+		harness.PublishJobs(w, w.Queue, "x")
+		ch, jobs := harness.StartConsumer(s, w.Queue, 1)
+		d := harness.AwaitJob(w, jobs)
+		harness.WaitUntilCounterIncrements(t, s, harness.DecodeJob(t, d))
 		require.NoError(t, d.Ack(false))
 		w.WaitForRelease("x")
 		require.NoError(t, ch.Close())
@@ -74,11 +64,11 @@ func TestJobAtWorkerSurvivesAStoreRestart(t *testing.T) {
 	w.WithPolicy("delivery.yaml")
 	s := w.Start("guarded", "FENCERIDER_TTL_DEFAULT=30s")
 	s.WaitReady()
-	publishJobs(w, w.Queue, "x")
-	_, jobs := startConsumer(s, w.Queue, 1)
-	d := awaitJob(w, jobs)
+	harness.PublishJobs(w, w.Queue, "x")
+	_, jobs := harness.StartConsumer(s, w.Queue, 1)
+	d := harness.AwaitJob(w, jobs)
 	own.Restart()
-	waitUntilCounterIncrements(t, s, decodeJob(t, d))
+	harness.WaitUntilCounterIncrements(t, s, harness.DecodeJob(t, d))
 	assert.EqualValues(t, 1, w.DocumentToken("x"), "the job has written under another lease")
 	assert.NotContains(t, s.Logs(), `"alert"`)
 }
@@ -91,7 +81,7 @@ func TestFixedKeyResumesAfterABackupIsRestored(t *testing.T) {
 	var backup string
 	for _, id := range []string{"one", "two"} {
 		s := w.StartWithLease("guarded", "target")
-		waitUntilWritable(s, id)
+		harness.WaitUntilWritable(s, id)
 		s.Stop()
 		if backup == "" {
 			backup = own.BackupAndRestart()
@@ -101,8 +91,8 @@ func TestFixedKeyResumesAfterABackupIsRestored(t *testing.T) {
 	own.Restore(backup)
 	file := filepath.Join(t.TempDir(), "audit")
 	s := w.StartWithLease("guarded", "target", "FENCERIDER_AUDIT_FILE="+file)
-	waitUntilWritable(s, "three")
+	harness.WaitUntilWritable(s, "three")
 
-	assertTokenIncreased(w, "two", "three")
+	harness.AssertTokenIncreased(w, "two", "three")
 	waitForRecoveryReport(t, s, file, "the lease store lost data")
 }

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -21,41 +20,16 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// hintedPolicy has a comment at each place to which a hint can point.
-const hintedPolicy = `version: 2
-# the top level of the policy file
-couch:
-  rules:
-    # a new rule at the top of couch.rules
-    - database: "*"
-      documents: "fenced-*"
-      identity: {target_id: "{doc.t}"}
-      # couch.rules[0]
-rabbit:
-  rules:
-    # a new rule at the top of rabbit.rules
-    - exchange: ""
-      identity: {target_id: "{body.t}"}
-      # rabbit.rules[0]
-  acks: [{queue: "*-jobs", identity: {target_id: "{body.t}"}, acquire: on_delivery}]
-`
-
-// keyedPolicy is hintedPolicy with a key in its rule for jobs.
-var keyedPolicy = hintedPolicy[:strings.Index(hintedPolicy, "  acks:")] + `  acks:
-    # before rabbit.acks[0]
-    - {queue: "*-jobs", key: t}
-`
-
 var (
 	advisedLine = regexp.MustCompile("; alternatively, add `(.+)` (?:in|at) (.+?)( that matches only these writes)?, which weakens fencing: .+$")
 	advisedCopy = regexp.MustCompile("insert a copy of (\\S+) above that rule; in the copy, remove the key field and set `(.+)`$")
 )
 
-// followAdvice edits keyedPolicy as some advice says. selector is the part of a new rule that selects the refused write.
+// followAdvice edits harness.KeyedPolicy as some advice says. selector is the part of a new rule that selects the refused write.
 func followAdvice(t *testing.T, advice, selector string) string {
 	t.Helper()
 	if m := advisedCopy.FindStringSubmatch(advice); m != nil {
-		return strings.Replace(keyedPolicy, "# before "+m[1], `- {queue: "*-jobs", `+m[2]+"}", 1)
+		return strings.Replace(harness.KeyedPolicy, "# before "+m[1], `- {queue: "*-jobs", `+m[2]+"}", 1)
 	}
 	m := advisedLine.FindStringSubmatch(advice)
 	require.NotNil(t, m, advice)
@@ -63,7 +37,7 @@ func followAdvice(t *testing.T, advice, selector string) string {
 	if isRule {
 		line = "- {" + selector + ", " + line + "}"
 	}
-	return strings.Replace(keyedPolicy, "# "+place, line, 1)
+	return strings.Replace(harness.KeyedPolicy, "# "+place, line, 1)
 }
 
 // advisedWrite makes a write, and reports whether its server has it. The write names a lease unless that is empty.
@@ -104,7 +78,7 @@ func advisedMessage(exchange, body string) advisedWrite {
 // adviceOf returns the advice in a sidecar's status.
 func adviceOf(s *harness.Sidecar) []string {
 	var status control.Status
-	_, out := runSocketCommand(s, "status --json")
+	_, out := harness.RunSocketCommand(s, "status --json")
 	require.NoError(s.World.T, json.NewDecoder(strings.NewReader(out)).Decode(&status), out)
 	return status.Hints
 }
@@ -164,18 +138,18 @@ func TestFollowingAdviceLetsTheWritePassWithStatedTradeoff(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := startWithPolicy(t, strings.NewReplacer(c.typo...).Replace(keyedPolicy))
+			s := harness.StartWithPolicy(t, strings.NewReplacer(c.typo...).Replace(harness.KeyedPolicy))
 			w, queue := s.World, s.World.Queue+"-jobs"
 			_, err := w.Channel.QueueDeclare(queue, true, false, false, false, nil)
 			require.NoError(t, err)
 			t.Cleanup(func() { _, _ = w.Channel.QueueDelete(queue, false, false, false) })
-			_, jobs := startConsumer(s, queue, 4)
+			_, jobs := harness.StartConsumer(s, queue, 4)
 			send := func(body string, headers amqp091.Table) {
 				require.NoError(t, w.Channel.Publish("", queue, false, false, amqp091.Publishing{Body: []byte(body), Headers: headers}))
 			}
 			run := func(body string, write advisedWrite) (amqp091.Delivery, bool) {
 				send(body, c.headers)
-				job, lease := awaitJob(w, jobs), ""
+				job, lease := harness.AwaitJob(w, jobs), ""
 				if c.named {
 					lease = fmt.Sprint(job.Headers["x-fencerider-job-lease"])
 				}
@@ -186,24 +160,24 @@ func TestFollowingAdviceLetsTheWritePassWithStatedTradeoff(t *testing.T) {
 				job, passed := run(first, put("fenced-first", "", first))
 				require.True(t, passed && publish("", first)(s, ""), "each rule is spelt right")
 				require.NoError(t, job.Ack(false))
-				waitForCommandOutput(s, "status", "no lease is held")
+				harness.WaitForCommandOutput(s, "status", "no lease is held")
 			}
 
 			job, passed := run(cmp.Or(c.job, x), c.write)
 			require.False(t, passed, "the write passes at once")
-			waitForCommandOutput(s, "status", "how to fix the refused writes", c.says)
+			harness.WaitForCommandOutput(s, "status", "how to fix the refused writes", c.says)
 			advice := adviceOf(s)[0]
 			require.NoError(t, job.Ack(false))
 			leasetest.Eventually(t, "the log has the advice", func() bool { return strings.Contains(s.Logs(), "apply the suggested fix") })
 
-			changed, paysPrice := keyedPolicy, false
+			changed, paysPrice := harness.KeyedPolicy, false
 			if c.newWrite != nil {
 				c.write = c.newWrite
 			} else if c.typo == nil && c.newJob == "" {
 				changed, paysPrice = followAdvice(t, advice, c.selector), true
 			}
 			harness.MustWrite(t, w.Policy, changed)
-			code, out := runSocketCommand(s, "reload")
+			code, out := harness.RunSocketCommand(s, "reload")
 			require.Zero(t, code, out)
 			assert.NotContains(t, out, "now use different locks")
 			_, passed = run(cmp.Or(c.newJob, c.job, x), c.write)
@@ -217,7 +191,7 @@ func TestFollowingAdviceLetsTheWritePassWithStatedTradeoff(t *testing.T) {
 				case _, overlaps = <-jobs:
 					return true
 				default:
-					return statusHas(s, "an earlier job for")
+					return harness.StatusHas(s, "an earlier job for")
 				}
 			})
 			assert.Equal(t, paysPrice && strings.Contains(advice, "at the same time"), overlaps, advice)
@@ -225,29 +199,18 @@ func TestFollowingAdviceLetsTheWritePassWithStatedTradeoff(t *testing.T) {
 	}
 }
 
-// startWithPolicy starts a sidecar in a new world.
-func startWithPolicy(t *testing.T, text string, settings ...string) *harness.Sidecar {
-	t.Helper()
-	w := harness.NewWorld(t)
-	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
-	harness.MustWrite(t, w.Policy, text)
-	s := w.Start("plain", append(settings, "FENCERIDER_TTL_DEFAULT=2m", "FENCERIDER_ARRIVAL_BOUND=20s")...)
-	s.WaitReady()
-	return s
-}
-
 func TestIntendedRefusalSuggestsNoPolicyChange(t *testing.T) {
 	t.Parallel()
-	s := startWithPolicy(t, hintedPolicy)
+	s := harness.StartWithPolicy(t, harness.HintedPolicy)
 	refused := func(body string) bool {
 		a, err := s.Put("fenced-"+leaseclient.NewID("doc"), body)
 		return err == nil && a.Code == http.StatusForbidden
 	}
 	require.True(t, refused(`{"t":"x"}`), "without a job")
 
-	lost := takeFromNewQueue(t, s, "-jobs", `{"t":"x"}`)
+	lost := harness.TakeFromNewQueue(t, s, "-jobs", `{"t":"x"}`)
 	s.World.InvalidateLease((*policy.Policy)(nil).Complete(leaseclient.Identity{TargetID: "x"}), leaseclient.StateRevoked)
-	waitForJobStatus(s, " stale for ")
+	harness.WaitForJobStatus(s, " stale for ")
 	require.True(t, refused(`{"t":"x"}`) && refused(`{"t":"y"}`) && refused(`{}`), "by a stale attempt")
 	require.False(t, advisedDocument("fenced-a", "", `{}`)(s, fmt.Sprint(lost.Headers["x-fencerider-job-lease"])), "under its name")
 
@@ -258,8 +221,8 @@ func TestObserveModeGivesTheAdviceOfEnforcing(t *testing.T) {
 	t.Parallel()
 	const x, y, keyless = `{"t":"x"}`, `{"t":"y"}`, `{}`
 	trial := func(mode string) (s *harness.Sidecar, status control.Status) {
-		s = startWithPolicy(t, keyedPolicy, "FENCERIDER_MODE="+mode)
-		takeFromNewQueue(t, s, "-a-jobs", x)
+		s = harness.StartWithPolicy(t, harness.KeyedPolicy, "FENCERIDER_MODE="+mode)
+		harness.TakeFromNewQueue(t, s, "-a-jobs", x)
 		for n, fields := range []string{x, y, keyless} {
 			advisedDocument(fmt.Sprint("fenced-", n), "", fields)(s, "")
 			advisedMessage("", fields)(s, "")
@@ -272,7 +235,7 @@ func TestObserveModeGivesTheAdviceOfEnforcing(t *testing.T) {
 
 		waitForLogs(t, s, "are running without a lease", "tasks.bill", "t is not a keyword argument")
 		waitForLogs(t, s, "apply the suggested fix", "tasks.bill contains the write's key")
-		_, out := runSocketCommand(s, "status --json")
+		_, out := harness.RunSocketCommand(s, "status --json")
 		require.NoError(t, json.NewDecoder(strings.NewReader(out)).Decode(&status), out)
 		require.Len(t, status.Unleased, 1)
 		assert.Equal(t, "tasks.bill", status.Unleased[0].Kind)
@@ -290,7 +253,7 @@ func TestObserveModeGivesTheAdviceOfEnforcing(t *testing.T) {
 
 func TestObserveModeNamesWritesThatNoRuleFences(t *testing.T) {
 	t.Parallel()
-	s := startWithPolicy(t, `{version: 2, couch: {unmatched: pass}, rabbit: {unmatched: pass}}`, "FENCERIDER_MODE=observe")
+	s := harness.StartWithPolicy(t, `{version: 2, couch: {unmatched: pass}, rabbit: {unmatched: pass}}`, "FENCERIDER_MODE=observe")
 
 	require.True(t, advisedDocument("a", "", `{}`)(s, "") && advisedMessage("", `{}`)(s, ""))
 
@@ -301,13 +264,13 @@ func TestObserveModeNamesWritesThatNoRuleFences(t *testing.T) {
 func TestObserveModePredictsThatUnleasedWritesPass(t *testing.T) {
 	t.Parallel()
 	for _, queue := range []string{"-jobs", "-without-a-rule"} {
-		s := startWithPolicy(t, keyedPolicy+"unleased_writes: pass\n", "FENCERIDER_MODE=observe")
-		takeFromNewQueue(t, s, queue, `{}`)
+		s := harness.StartWithPolicy(t, harness.KeyedPolicy+"unleased_writes: pass\n", "FENCERIDER_MODE=observe")
+		harness.TakeFromNewQueue(t, s, queue, `{}`)
 
 		require.True(t, advisedDocument("fenced-a", "", `{}`)(s, ""))
 
 		waitForLogs(t, s, "a write was forwarded without a lease", "unleased_writes")
-		assert.False(t, statusHas(s, "latest refusals"), queue)
+		assert.False(t, harness.StatusHas(s, "latest refusals"), queue)
 	}
 }
 
@@ -319,13 +282,13 @@ func takeTask(s *harness.Sidecar, task, body string) {
 	w.T.Cleanup(func() { _, _ = w.Channel.QueueDelete(queue, false, false, false) })
 	call := amqp091.Publishing{Body: []byte(body), Headers: amqp091.Table{"task": task, "id": task}}
 	require.NoError(w.T, w.Channel.Publish("", queue, false, false, call))
-	_, jobs := startConsumer(s, queue, 1)
-	awaitJob(w, jobs)
+	_, jobs := harness.StartConsumer(s, queue, 1)
+	harness.AwaitJob(w, jobs)
 }
 
 func TestBuiltInCeleryTasksLogNoWarning(t *testing.T) {
 	t.Parallel()
-	s := startWithPolicy(t, `{version: 2, rabbit: {acks: [{queue: "*-jobs", key: t}], unmatched: pass}}`)
+	s := harness.StartWithPolicy(t, `{version: 2, rabbit: {acks: [{queue: "*-jobs", key: t}], unmatched: pass}}`)
 
 	takeTask(s, "celery.backend_cleanup", `[[],{},{}]`)
 	unlock := amqp091.Publishing{Headers: amqp091.Table{"task": "celery.chord_unlock", "id": "1"}}

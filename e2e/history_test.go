@@ -17,18 +17,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// runRecover runs `fencerider recover` and returns its report.
-func runRecover(w *harness.World, args ...string) map[string]any {
-	w.T.Helper()
-	out, err := w.Command(nil, append([]string{"recover", "--reason", "a test", "--json", "--shards", "2"}, args...)...).Output()
-	if err != nil {
-		w.T.Fatalf("recover: %v\n%s", err, harness.Stderr(err))
-	}
-	var r map[string]any
-	require.NoError(w.T, json.Unmarshal(out, &r), "%s", out)
-	return r
-}
-
 // highestToken returns the highest fencing token in the database and the queue. It changes neither.
 func highestToken(w *harness.World) uint64 {
 	w.T.Helper()
@@ -51,20 +39,6 @@ func highestToken(w *harness.World) uint64 {
 		out = max(out, uint64(harness.Token(d)))
 	}
 	return out
-}
-
-// waitUntilWritable repeats a write until it succeeds.
-func waitUntilWritable(s *harness.Sidecar, id string) {
-	s.World.T.Helper()
-	leasetest.Eventually(s.World.T, "it writes again", func() bool { a, err := s.Put(id, `{}`); return err == nil && a.Code == http.StatusCreated })
-}
-
-// assertTokenIncreased checks that the later document has a higher fencing token than the earlier one.
-func assertTokenIncreased(w *harness.World, earlier, later string) {
-	w.T.Helper()
-	if before, after := w.DocumentToken(earlier), w.DocumentToken(later); after <= before {
-		w.T.Errorf("token %d after %d", after, before)
-	}
 }
 
 // requireNamespaceClosed waits until the sidecar logs that the namespace is closed, and checks that a write is refused.
@@ -106,7 +80,7 @@ func TestStoreThatForgotEverythingGrantsNothingUntilItIsRecovered(t *testing.T) 
 		t.Fatalf("the highest token is %d", before)
 	}
 
-	report := runRecover(w)
+	report := harness.RunRecover(w)
 	assert.Equal(t, 1.0, report["forgotten"], "%v", report)
 	assert.Equal(t, 1.0, report["epoch"], "%v", report)
 
@@ -142,18 +116,18 @@ func TestFlushedStoreIsClosedExplainedAndRecovered(t *testing.T) {
 	own.Do("FLUSHALL")
 	requireNamespaceClosed(s, "two")
 
-	dry := runRecover(w, "--dry-run")
+	dry := harness.RunRecover(w, "--dry-run")
 	if dry["dry_run"] != true || dry["forgotten"] != 1.0 || w.LastToken(harness.Identity(t, "target")) != 0 {
 		t.Errorf("dry run: %v", dry)
 	}
 
 	// The pauses between renewals grow, so the recovery ends well before the next one, and before the lease does.
 	leasetest.Eventually(t, "renewals have failed", func() bool { return strings.Count(s.Logs(), "lease renewal failed") >= 6 })
-	runRecover(w)
+	harness.RunRecover(w)
 	// The recovery has ended the lease, so the sidecar is ready only with a new one.
 	s.WaitReady()
 	s.MustPut("two", `{}`)
-	assertTokenIncreased(w, "one", "two")
+	harness.AssertTokenIncreased(w, "one", "two")
 }
 
 func TestCounterThatWasDeletedByHandClosesTheNamespace(t *testing.T) {
@@ -180,15 +154,15 @@ func TestCounterThatWasDeletedByHandClosesTheNamespace(t *testing.T) {
 	third := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=another")
 	requireNamespaceClosed(third, "three")
 
-	dry := runRecover(w, "--dry-run")
+	dry := harness.RunRecover(w, "--dry-run")
 	why, _ := dry["closed"].(string)
 	assert.Contains(t, why, "fencing token 1", "%v", dry)
 	assert.Equal(t, 1.0, dry["raised"], "%v", dry)
 
-	runRecover(w)
+	harness.RunRecover(w)
 	other.WaitReady()
 	other.MustPut("two", `{}`)
-	assertTokenIncreased(w, "one", "two")
+	harness.AssertTokenIncreased(w, "one", "two")
 }
 
 func TestActiveRecordThatWasEditedByHandIsRefusedAndRecovered(t *testing.T) {
@@ -208,12 +182,12 @@ func TestActiveRecordThatWasEditedByHandIsRefusedAndRecovered(t *testing.T) {
 		assert.Equal(t, http.StatusServiceUnavailable, a.Code, "%+v", a)
 	}
 
-	report := runRecover(w)
+	report := harness.RunRecover(w)
 	assert.Equal(t, 1.0, report["damaged"], "%v", report)
 	assert.Equal(t, 1.0, report["removed"], "%v", report)
 	s.WaitReady()
-	waitUntilWritable(s, "two")
-	assertTokenIncreased(w, "one", "two")
+	harness.WaitUntilWritable(s, "two")
+	harness.AssertTokenIncreased(w, "one", "two")
 }
 
 // TestOldSnapshotRestoredOverNewerData restores old data of a lease store of format 2. No write is accepted
@@ -240,7 +214,7 @@ func TestOldSnapshotRestoredOverNewerData(t *testing.T) {
 	requireNamespaceClosed(a, "stale")
 	w.Direct(http.MethodGet, "/stale", "", http.StatusNotFound)
 
-	report := runRecover(w)
+	report := harness.RunRecover(w)
 	assert.Equal(t, 1.0, report["raised"], "%v", report)
 	assert.Equal(t, 0.0, report["forgotten"], "%v", report)
 	assert.Equal(t, 1.0, report["epoch"], "%v", report)
@@ -307,7 +281,7 @@ func TestLeasesSurviveStoreRestarts(t *testing.T) {
 	}
 
 	// The first write can fail, on a connection that broke with the store.
-	waitUntilWritable(s, "after")
+	harness.WaitUntilWritable(s, "after")
 	s.Worker().MustPublish("m")
 
 	for quiet := false; !quiet; {

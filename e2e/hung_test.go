@@ -16,21 +16,21 @@ import (
 
 func TestUnackedJobBlocksOnlyItsOwnKeyAndRaisesAnAlert(t *testing.T) {
 	t.Parallel()
-	eachQueueType(t, false, func(t *testing.T, q *jobQueue) {
-		s := q.replica("FENCERIDER_JOB_TIMEOUT=4s")
-		q.send("x")
-		_, jobs := startConsumer(s, q.name, 4)
-		forgotten := expectNextJob(q.World, jobs, 0)
-		require.NoError(t, expectNextJob(q.World, jobs, 0).Ack(false))
+	harness.EachQueueType(t, false, func(t *testing.T, q *harness.JobQueue) {
+		s := q.Replica("FENCERIDER_JOB_TIMEOUT=4s")
+		q.SendJobs("x")
+		_, jobs := harness.StartConsumer(s, q.Name, 4)
+		forgotten := harness.ExpectNextJob(q.World, jobs, 0)
+		require.NoError(t, harness.ExpectNextJob(q.World, jobs, 0).Ack(false))
 
-		q.send(strings.Repeat("x", 60) + "yz")
-		q.ackInOrder(jobs, 61, 62)
+		q.SendJobs(strings.Repeat("x", 60) + "yz")
+		q.AckInOrder(jobs, 61, 62)
 
 		leasetest.EventuallyIn(t, time.Minute, "the alert is raised", func() bool {
 			return s.Metric(`fencerider_alerts_total{kind="job_hung"}`) == 1 && strings.Contains(s.Logs(), "restart the worker")
 		})
 		require.NoError(t, forgotten.Ack(false))
-		expectNextJob(q.World, jobs, 1)
+		harness.ExpectNextJob(q.World, jobs, 1)
 	})
 }
 
@@ -39,23 +39,23 @@ func TestSidecarThatMayNotRunAKeyLeavesItToOthers(t *testing.T) {
 	for _, cause := range []string{"stale attempt", "revocation"} {
 		t.Run(cause, func(t *testing.T) {
 			t.Parallel()
-			eachQueueType(t, false, func(t *testing.T, q *jobQueue) {
-				a, b := q.replica("FENCERIDER_LEND_PAUSE=10m"), q.replica()
-				q.send("x")
-				ch, jobs := startConsumer(a, q.name, 4)
-				old := expectNextJob(q.World, jobs, 0)
+			harness.EachQueueType(t, false, func(t *testing.T, q *harness.JobQueue) {
+				a, b := q.Replica("FENCERIDER_LEND_PAUSE=10m"), q.Replica()
+				q.SendJobs("x")
+				ch, jobs := harness.StartConsumer(a, q.Name, 4)
+				old := harness.ExpectNextJob(q.World, jobs, 0)
 				require.NoError(t, ch.Cancel(old.ConsumerTag, false))
-				_, jobs = startConsumer(b, q.name, 4)
+				_, jobs = harness.StartConsumer(b, q.Name, 4)
 				q.InvalidateLease(harness.Identity(t, "x"), leaseclient.StateReleased)
-				require.NoError(t, expectNextJob(q.World, jobs, 0).Ack(false))
+				require.NoError(t, harness.ExpectNextJob(q.World, jobs, 0).Ack(false))
 				if cause == "revocation" {
 					require.NoError(t, old.Ack(false))
 				}
-				startConsumer(a, q.name, 4)
+				harness.StartConsumer(a, q.Name, 4)
 
 				for n := 1; n <= 6; n++ {
-					q.send("x")
-					require.NoError(t, expectNextJob(q.World, jobs, n).Ack(false))
+					q.SendJobs("x")
+					require.NoError(t, harness.ExpectNextJob(q.World, jobs, n).Ack(false))
 				}
 			})
 		})
@@ -64,20 +64,20 @@ func TestSidecarThatMayNotRunAKeyLeavesItToOthers(t *testing.T) {
 
 func TestLongJobsCostAWaitingJobNoAttempt(t *testing.T) {
 	t.Parallel()
-	eachQueueType(t, false, func(t *testing.T, q *jobQueue) {
-		a, b := q.replica(), q.replica()
-		q.send("x")
-		_, first := startConsumer(a, q.name, 1)
-		x := expectNextJob(q.World, first, 0)
-		_, second := startConsumer(b, q.name, 1)
-		q.send("xy")
-		y := expectNextJob(q.World, second, 2)
+	harness.EachQueueType(t, false, func(t *testing.T, q *harness.JobQueue) {
+		a, b := q.Replica(), q.Replica()
+		q.SendJobs("x")
+		_, first := harness.StartConsumer(a, q.Name, 1)
+		x := harness.ExpectNextJob(q.World, first, 0)
+		_, second := harness.StartConsumer(b, q.Name, 1)
+		q.SendJobs("xy")
+		y := harness.ExpectNextJob(q.World, second, 2)
 
-		q.assertIdle(second, 12*time.Second) // longer than FENCERIDER_LEND_WAIT
+		q.AssertIdle(second, 12*time.Second) // longer than FENCERIDER_LEND_WAIT
 		require.NoError(t, y.Ack(false))
 		require.NoError(t, x.Ack(false))
 
-		assert.Empty(t, expectNextJob(q.World, second, 1).Headers["x-delivery-count"])
+		assert.Empty(t, harness.ExpectNextJob(q.World, second, 1).Headers["x-delivery-count"])
 	})
 }
 
@@ -107,8 +107,8 @@ trap 'exec 3>&-; wait; echo end; exit' TERM; echo start; wait`
 			s.WaitForOutput(out, "start")
 
 			require.NoError(t, w.Channel.Publish("", w.Queue+c.queue, false, false, amqp091.Publishing{Headers: c.headers}))
-			ch, jobs := startConsumer(s, w.Queue+c.queue, 1)
-			other := awaitJob(w, jobs)
+			ch, jobs := harness.StartConsumer(s, w.Queue+c.queue, 1)
+			other := harness.AwaitJob(w, jobs)
 			require.NoError(t, ch.Cancel(other.ConsumerTag, false))
 			if c.hangsUp {
 				require.NoError(t, ch.Close())
@@ -121,8 +121,8 @@ trap 'exec 3>&-; wait; echo end; exit' TERM; echo start; wait`
 			}
 
 			w.QueueJobs("x", "x")
-			_, jobs = startConsumer(s, w.Queue+"-jobs", 2)
-			awaitJob(w, jobs)
+			_, jobs = harness.StartConsumer(s, w.Queue+"-jobs", 2)
+			harness.AwaitJob(w, jobs)
 			w.InvalidateLease(harness.Identity(t, "x"), leaseclient.StateRevoked)
 
 			s.WaitForOutput(out, "start\n"+c.want)

@@ -41,11 +41,11 @@ func TestStoreThatIsNearlyFullShowsInDoctorAndMetrics(t *testing.T) {
 	const check = "lease store: memory"
 	store := harness.NewStore(t, "--maxmemory", "40mb")
 	w := store.World()
-	if by, _ := doctor(w, nil); by[check].State != "ok" {
+	if by, _ := harness.Doctor(w, nil); by[check].State != "ok" {
 		t.Errorf("an empty store: %+v", by[check])
 	}
 	store.Do("SETRANGE", "ballast", "33000000", "x")
-	if by, _ := doctor(w, nil); by[check].State != "warning" {
+	if by, _ := harness.Doctor(w, nil); by[check].State != "warning" {
 		t.Errorf("a nearly full store: %+v", by[check])
 	}
 	r, err := http.NewRequest(http.MethodGet, "http://"+w.StartWithLease("guarded", "a").Admin+"/metrics", nil)

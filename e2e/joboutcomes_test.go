@@ -35,59 +35,59 @@ func requireRefusedAsStale(s *harness.Sidecar, id string) {
 
 func TestRejectedJobIsDeadLetteredAndKeepsItsEarlierWrites(t *testing.T) {
 	t.Parallel()
-	w := worldWithMaxRequeues(t, 100, nil)
-	worker := startJobConsumer(w, "plain")
-	job := worker.receive("order-7", "ship", "bad")
-	sendJob(w, "order-7", "next")
+	w := harness.WorldWithMaxRequeues(t, 100, nil)
+	worker := harness.StartJobConsumer(w, "plain")
+	job := worker.Receive("order-7", "ship", "bad")
+	harness.SendJob(w, "order-7", "next")
 	worker.MustPut("early", orderDocument)
 
 	require.NoError(t, job.Reject(false))
 
-	assert.Equal(t, "bad", deadLetter(w).MessageId)
-	assert.Equal(t, "next", awaitJob(w, worker.jobs).MessageId)
+	assert.Equal(t, "bad", harness.AwaitDeadLetter(w).MessageId)
+	assert.Equal(t, "next", harness.AwaitJob(w, worker.Jobs).MessageId)
 	worker.MustPut("next", orderDocument)
-	assertTokenIncreased(w, "early", "next")
-	waitForCommandOutput(worker.Sidecar, "failures", "rejected order-7", "id bad")
+	harness.AssertTokenIncreased(w, "early", "next")
+	harness.WaitForCommandOutput(worker.Sidecar, "failures", "rejected order-7", "id bad")
 }
 
 func TestJobThatIsAcknowledgedBeforeItsWorkDropsItsResult(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs()
-	worker := startJobConsumer(w, "plain")
+	worker := harness.StartJobConsumer(w, "plain")
 
-	require.NoError(t, worker.receive("order-7", "ship", "early").Ack(false))
+	require.NoError(t, worker.Receive("order-7", "ship", "early").Ack(false))
 	w.WaitForRelease("order-7")
 
 	requireRefusedAsStale(worker.Sidecar, "result")
-	leasetest.Eventually(t, "the alert is raised", func() bool { return alertsOfKind(worker.Sidecar, "lost_result") == 1 })
+	leasetest.Eventually(t, "the alert is raised", func() bool { return harness.AlertsOfKind(worker.Sidecar, "lost_result") == 1 })
 
 	// The sidecar can't tell a late write without a lease ID from a write of the key's next job.
-	assert.Equal(t, "next", worker.receive("order-7", "ship", "next").MessageId)
+	assert.Equal(t, "next", worker.Receive("order-7", "ship", "next").MessageId)
 	worker.MustPut("result", orderDocument)
 }
 
 func TestJobThatAlwaysHangsBlocksItsKeyAndRaisesAnAlert(t *testing.T) {
 	t.Parallel()
-	w := worldWithMaxRequeues(t, 1, nil)
-	worker := startJobConsumer(w, "plain", "FENCERIDER_JOB_TIMEOUT=1s")
-	require.NoError(t, worker.channel.Close())
-	_, jobs := startConsumer(worker.Sidecar, w.Queue+"-jobs", 10)
+	w := harness.WorldWithMaxRequeues(t, 1, nil)
+	worker := harness.StartJobConsumer(w, "plain", "FENCERIDER_JOB_TIMEOUT=1s")
+	require.NoError(t, worker.Channel.Close())
+	_, jobs := harness.StartConsumer(worker.Sidecar, w.Queue+"-jobs", 10)
 	events := worker.Events()
 	harness.WaitForEvent(t, events, "snapshot")
-	sendJob(w, "order-7", "hangs")
-	sendJob(w, "order-7", "next")
+	harness.SendJob(w, "order-7", "hangs")
+	harness.SendJob(w, "order-7", "next")
 
 	// As with a client library, the worker stops each attempt that loses its lease, and requeues it.
 	for range 2 {
-		job := awaitJob(w, jobs)
+		job := harness.AwaitJob(w, jobs)
 		require.Equal(t, "hangs", job.MessageId)
 		harness.WaitForEvent(t, events, "lease_lost")
 		require.NoError(t, job.Nack(false, true))
 	}
 
-	assert.Equal(t, "hangs", awaitJob(w, jobs).MessageId)
-	leasetest.Eventually(t, "the alert is raised", func() bool { return alertsOfKind(worker.Sidecar, "job_failing") == 1 })
+	assert.Equal(t, "hangs", harness.AwaitJob(w, jobs).MessageId)
+	leasetest.Eventually(t, "the alert is raised", func() bool { return harness.AlertsOfKind(worker.Sidecar, "job_failing") == 1 })
 	assert.Zero(t, w.QueueDepth(w.Queue), "timeouts don't count toward max_requeues")
 }
 
@@ -95,106 +95,106 @@ func TestStalledWorkerCannotOverwriteTheWorkerThatTookOver(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs()
-	stalled := startJobConsumer(w, "plain", "FENCERIDER_JOB_TIMEOUT=2s")
-	job := stalled.receive("order-7", "ship", "job")
+	stalled := harness.StartJobConsumer(w, "plain", "FENCERIDER_JOB_TIMEOUT=2s")
+	job := stalled.Receive("order-7", "ship", "job")
 	// Without a consumer, the stalled worker can't receive the retry itself.
-	require.NoError(t, stalled.channel.Cancel(job.ConsumerTag, false))
+	require.NoError(t, stalled.Channel.Cancel(job.ConsumerTag, false))
 
-	other := startJobConsumer(w, "plain")
-	retry := awaitJob(w, other.jobs)
+	other := harness.StartJobConsumer(w, "plain")
+	retry := harness.AwaitJob(w, other.Jobs)
 	require.Equal(t, "job", retry.MessageId)
 	other.MustPut("fresh", orderDocument)
 	require.NoError(t, retry.Ack(false))
 
 	requireRefusedAsStale(stalled.Sidecar, "stale")
 	w.Direct(http.MethodGet, "/fresh", "", http.StatusOK)
-	waitForCommandOutput(other.Sidecar, "failures", "repeated (time_exceeded) order-7")
+	harness.WaitForCommandOutput(other.Sidecar, "failures", "repeated (time_exceeded) order-7")
 }
 
 func TestJobThatOutlastsTheGracePeriodIsRedeliveredAndNotCounted(t *testing.T) {
 	t.Parallel()
 	const neverFinishes = `trap '' TERM; echo runs; exec tail -f /dev/null`
-	w := worldWithMaxRequeues(t, 1, nil)
+	w := harness.WorldWithMaxRequeues(t, 1, nil)
 	out := &harness.Output{}
 	args := []string{"exec", "--grace", "300ms", "--", "sh", "-c", neverFinishes}
-	old := jobConsumer{Sidecar: w.StartWith("plain", out, args, "FENCERIDER_TTL_DEFAULT=2m", "FENCERIDER_ARRIVAL_BOUND=30s")}
+	old := harness.JobConsumer{Sidecar: w.StartWith("plain", out, args, "FENCERIDER_TTL_DEFAULT=2m", "FENCERIDER_ARRIVAL_BOUND=30s")}
 	old.WaitForOutput(out, "runs")
-	old.channel, old.jobs = startConsumer(old.Sidecar, w.Queue+"-jobs", 1)
-	old.receive("order-7", "ship", "long")
+	old.Channel, old.Jobs = harness.StartConsumer(old.Sidecar, w.Queue+"-jobs", 1)
+	old.Receive("order-7", "ship", "long")
 	old.MustPut("early", orderDocument)
 
 	old.Signal(syscall.SIGTERM)
 	require.Equal(t, 128+int(syscall.SIGKILL), old.WaitExitCode(), "the worker is killed")
 
-	deployed := startJobConsumer(w, "plain")
-	retry := awaitJob(w, deployed.jobs)
+	deployed := harness.StartJobConsumer(w, "plain")
+	retry := harness.AwaitJob(w, deployed.Jobs)
 	require.Equal(t, "long", retry.MessageId)
 	assert.True(t, retry.Redelivered)
-	waitForCommandOutput(deployed.Sidecar, "failures --all", "requeued (channel_closed) order-7", "id long")
+	harness.WaitForCommandOutput(deployed.Sidecar, "failures --all", "requeued (channel_closed) order-7", "id long")
 
 	// The rule allows one requeue. If the deploy had counted too, the job would now be dead-lettered.
 	require.NoError(t, retry.Nack(false, true))
-	retry = awaitJob(w, deployed.jobs)
+	retry = harness.AwaitJob(w, deployed.Jobs)
 	deployed.MustPut("retry", orderDocument)
 	require.NoError(t, retry.Ack(false))
 
 	w.WaitForRelease("order-7")
-	assertTokenIncreased(w, "early", "retry")
+	harness.AssertTokenIncreased(w, "early", "retry")
 	assert.Zero(t, w.QueueDepth(w.Queue), "dead-lettered jobs")
 }
 
 func TestJobIsRetriedAfterAStoreOutageThatOutlastsItsLease(t *testing.T) {
 	t.Parallel()
-	l := newFaultFixture(t, 10, "FENCERIDER_TTL_DEFAULT=5s")
+	l := harness.NewFaultFixture(t, 10, "FENCERIDER_TTL_DEFAULT=5s")
 	events := l.Events()
 	harness.WaitForEvent(t, events, "snapshot")
 
-	l.store.SetDown(true)
+	l.StoreLink.SetDown(true)
 	harness.WaitForEvent(t, events, "lease_lost")
-	assert.Contains(t, []int{http.StatusForbidden, http.StatusServiceUnavailable}, l.put(`"state":"done"`))
-	require.NoError(t, l.first.Ack(false))
+	assert.Contains(t, []int{http.StatusForbidden, http.StatusServiceUnavailable}, l.PutFields(`"state":"done"`))
+	require.NoError(t, l.First.Ack(false))
 	l.World.Direct(http.MethodGet, "/x", "", http.StatusNotFound)
-	l.store.SetDown(false)
+	l.StoreLink.SetDown(false)
 
-	retry := expectNextJob(l.World, l.jobs, 0)
-	require.Equal(t, http.StatusCreated, l.put(`"state":"done"`))
+	retry := harness.ExpectNextJob(l.World, l.Jobs, 0)
+	require.Equal(t, http.StatusCreated, l.PutFields(`"state":"done"`))
 	require.NoError(t, retry.Ack(false))
-	expectNextJob(l.World, l.jobs, 1)
+	harness.ExpectNextJob(l.World, l.Jobs, 1)
 	assert.Greater(t, l.World.DocumentToken("x"), uint64(1))
 	assert.InDelta(t, 1, l.Metric(`fencerider_job_reruns_total{cause="lease_expired"}`), 0)
 }
 
 func TestJobThatIsRejectedAfterAFailedReadIsDeadLettered(t *testing.T) {
 	t.Parallel()
-	w := worldWithMaxRequeues(t, 100, nil)
+	w := harness.WorldWithMaxRequeues(t, 100, nil)
 	couch, url := harness.Link(t, w.Couch)
-	worker := startJobConsumer(w, "plain", "FENCERIDER_COUCHDB_URL="+url, "FENCERIDER_REGISTRY_URL="+w.Couch.String())
-	job := worker.receive("order-7", "ship", "reader")
-	sendJob(w, "order-7", "next")
+	worker := harness.StartJobConsumer(w, "plain", "FENCERIDER_COUCHDB_URL="+url, "FENCERIDER_REGISTRY_URL="+w.Couch.String())
+	job := worker.Receive("order-7", "ship", "reader")
+	harness.SendJob(w, "order-7", "next")
 
 	couch.SetDown(true)
-	read := sendThrough(worker.Sidecar, http.MethodGet, "/order", "")
+	read := harness.SendThrough(worker.Sidecar, http.MethodGet, "/order", "")
 	require.Equal(t, "upstream_unavailable", read.Header.Get("Fencerider-Code"), "%+v", read)
 	require.NoError(t, job.Reject(false))
 
-	assert.Equal(t, "reader", deadLetter(w).MessageId)
+	assert.Equal(t, "reader", harness.AwaitDeadLetter(w).MessageId)
 	couch.SetDown(false)
-	assert.Equal(t, "next", awaitJob(w, worker.jobs).MessageId)
-	waitForCommandOutput(worker.Sidecar, "failures", "rejected order-7", "id reader")
+	assert.Equal(t, "next", harness.AwaitJob(w, worker.Jobs).MessageId)
+	harness.WaitForCommandOutput(worker.Sidecar, "failures", "rejected order-7", "id reader")
 }
 
 func TestJobIsNotRetriedAfterAValidationFunctionFails(t *testing.T) {
 	t.Parallel()
-	l := newFaultFixture(t, 1)
+	l := harness.NewFaultFixture(t, 1)
 	const validation = `{"validate_doc_update":"function (doc) { if (doc._id == 'x') doc.a.b }"}`
 	l.World.Direct(http.MethodPut, "/_design/v", validation, http.StatusCreated)
 
-	require.Equal(t, http.StatusInternalServerError, l.put(`"state":"done"`))
-	require.NoError(t, l.first.Ack(false))
+	require.Equal(t, http.StatusInternalServerError, l.PutFields(`"state":"done"`))
+	require.NoError(t, l.First.Ack(false))
 
-	expectNextJob(l.World, l.jobs, 1)
+	harness.ExpectNextJob(l.World, l.Jobs, 1)
 	l.World.Direct(http.MethodGet, "/x", "", http.StatusNotFound)
-	assert.Zero(t, alertsOfKind(l.Sidecar, "lost_result"))
+	assert.Zero(t, harness.AlertsOfKind(l.Sidecar, "lost_result"))
 }
 
 // failInternally sends a 500 that doesn't come from a validation function. A gateway has to send
@@ -207,54 +207,54 @@ func TestWriteThatIsStoredDespiteA500Succeeds(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs()
-	worker := startJobConsumer(w, "plain", interceptWrites(w, func(out http.ResponseWriter, r *http.Request, couch http.Handler) {
+	worker := harness.StartJobConsumer(w, "plain", interceptWrites(w, func(out http.ResponseWriter, r *http.Request, couch http.Handler) {
 		couch.ServeHTTP(httptest.NewRecorder(), r)
 		failInternally(out)
 	}))
 
-	worker.complete("order-7", "ship", "stored")
+	worker.Complete("order-7", "ship", "stored")
 
-	assert.Equal(t, "next", worker.receive("order-7", "ship", "next").MessageId)
+	assert.Equal(t, "next", worker.Receive("order-7", "ship", "next").MessageId)
 	assert.Regexp(t, "^1-", w.Get("stored")["_rev"])
 	assert.Empty(t, w.Quarantined())
 }
 
 func TestWriteThatKeepsFailingWithA500IsQuarantinedAndItsJobRetriedOnce(t *testing.T) {
 	t.Parallel()
-	w := worldWithMaxRequeues(t, 100, nil)
+	w := harness.WorldWithMaxRequeues(t, 100, nil)
 	var tries atomic.Int64
-	worker := startJobConsumer(w, "plain", interceptWrites(w, func(out http.ResponseWriter, _ *http.Request, _ http.Handler) {
+	worker := harness.StartJobConsumer(w, "plain", interceptWrites(w, func(out http.ResponseWriter, _ *http.Request, _ http.Handler) {
 		tries.Add(1)
 		failInternally(out)
 	}))
 	var failed []string
 	failWrite := func(id string) {
-		answer := sendThrough(worker.Sidecar, http.MethodPut, "/"+id, `{"target":"order-7","state":"done"}`)
+		answer := harness.SendThrough(worker.Sidecar, http.MethodPut, "/"+id, `{"target":"order-7","state":"done"}`)
 		require.Equal(t, "lease_outcome_unknown", answer.Header.Get("Fencerider-Code"), "%+v", answer)
 		failed = append(failed, id)
-		leasetest.Eventually(t, "the write is quarantined", func() bool { return alertsOfKind(worker.Sidecar, "quarantined") == float64(len(failed)) })
+		leasetest.Eventually(t, "the write is quarantined", func() bool { return harness.AlertsOfKind(worker.Sidecar, "quarantined") == float64(len(failed)) })
 		// On a busy machine, the time limit for retries can pass before the tenth retry.
 		retries := tries.Swap(0) - 1
 		assert.True(t, retries >= 1 && retries <= 10, "the write was retried %d times", retries)
 		w.Direct(http.MethodGet, "/"+id, "", http.StatusNotFound)
 	}
-	job := worker.receive("order-7", "ship", "acked")
-	sendJob(w, "order-7", "rejected")
+	job := worker.Receive("order-7", "ship", "acked")
+	harness.SendJob(w, "order-7", "rejected")
 
 	failWrite("first-attempt")
 	require.NoError(t, job.Ack(false))
-	job = awaitJob(w, worker.jobs)
+	job = harness.AwaitJob(w, worker.Jobs)
 	require.Equal(t, "acked", job.MessageId)
-	waitForCommandOutput(worker.Sidecar, "failures", "repeated (acked_after_server_error) order-7")
+	harness.WaitForCommandOutput(worker.Sidecar, "failures", "repeated (acked_after_server_error) order-7")
 
 	failWrite("retry")
 	require.NoError(t, job.Ack(false))
-	job = awaitJob(w, worker.jobs)
+	job = harness.AwaitJob(w, worker.Jobs)
 	require.Equal(t, "rejected", job.MessageId, "the acknowledged job is retried only once")
 
 	failWrite("next-job")
 	require.NoError(t, job.Reject(false))
-	assert.Equal(t, "rejected", deadLetter(w).MessageId)
+	assert.Equal(t, "rejected", harness.AwaitDeadLetter(w).MessageId)
 	require.Len(t, w.Quarantined(), len(failed))
 
 	// The command connects to CouchDB directly, so its writes succeed.
@@ -263,7 +263,7 @@ func TestWriteThatKeepsFailingWithA500IsQuarantinedAndItsJobRetriedOnce(t *testi
 	for _, id := range failed {
 		assert.Equal(t, "done", w.Get(id)["state"], id)
 	}
-	assertTokenIncreased(w, "first-attempt", "retry")
+	harness.AssertTokenIncreased(w, "first-attempt", "retry")
 }
 
 func TestJobsSurviveARestartOfRabbitMQ(t *testing.T) {
@@ -272,33 +272,33 @@ func TestJobsSurviveARestartOfRabbitMQ(t *testing.T) {
 	w := harness.NewWorld(t)
 	w.UseBroker(broker)
 	w.WithJobs()
-	worker := startJobConsumer(w, "plain")
-	sendJob(w, "order-7", "interrupted")
-	sendJob(w, "order-7", "next")
-	awaitJob(w, worker.jobs)
+	worker := harness.StartJobConsumer(w, "plain")
+	harness.SendJob(w, "order-7", "interrupted")
+	harness.SendJob(w, "order-7", "next")
+	harness.AwaitJob(w, worker.Jobs)
 	worker.MustPut("early", orderDocument)
 
 	broker.Stop()
-	leasetest.Eventually(t, "the worker loses its connection", worker.channel.IsClosed)
+	leasetest.Eventually(t, "the worker loses its connection", worker.Channel.IsClosed)
 	w.WaitForRelease("order-7")
 	requireRefusedAsStale(worker.Sidecar, "stale")
 	broker.Start()
 
 	// The worker reconnects without a restart, so it may still be running the interrupted attempt.
 	worker.WaitReady()
-	_, jobs := startConsumer(worker.Sidecar, w.Queue+"-jobs", 1)
-	retry := awaitJob(w, jobs)
+	_, jobs := harness.StartConsumer(worker.Sidecar, w.Queue+"-jobs", 1)
+	retry := harness.AwaitJob(w, jobs)
 	require.Equal(t, "interrupted", retry.MessageId)
 	assert.True(t, retry.Redelivered)
 	worker.MustPut("retry", orderDocument)
 	require.NoError(t, retry.Ack(false))
-	assertTokenIncreased(w, "early", "retry")
-	waitForJobStatus(worker.Sidecar, "blocked by a stale attempt")
+	harness.AssertTokenIncreased(w, "early", "retry")
+	harness.WaitForJobStatus(worker.Sidecar, "blocked by a stale attempt")
 
-	code, out := harness.ExitCode(w.Command(clientSettings(worker.Sidecar), "begin"))
+	code, out := harness.ExitCode(w.Command(harness.ClientSettings(worker.Sidecar), "begin"))
 	require.Zero(t, code, out)
-	_, jobs = startConsumer(worker.Sidecar, w.Queue+"-jobs", 1)
-	assert.Equal(t, "next", awaitJob(w, jobs).MessageId)
+	_, jobs = harness.StartConsumer(worker.Sidecar, w.Queue+"-jobs", 1)
+	assert.Equal(t, "next", harness.AwaitJob(w, jobs).MessageId)
 }
 
 func TestStaleAttemptOverwritesNewerDataThroughAnUnfencedWrite(t *testing.T) {
@@ -314,18 +314,18 @@ func TestStaleAttemptOverwritesNewerDataThroughAnUnfencedWrite(t *testing.T) {
 			policy, err := os.ReadFile(w.Policy)
 			require.NoError(t, err)
 			harness.MustWrite(t, w.Policy, strings.NewReplacer(edits...).Replace(string(policy)))
-			stale := startJobConsumer(w, "plain")
-			job := stale.receive("order-7", "ship", "old")
+			stale := harness.StartJobConsumer(w, "plain")
+			job := stale.Receive("order-7", "ship", "old")
 			// Without a consumer, the stale attempt's sidecar can't receive the newer job.
-			require.NoError(t, stale.channel.Cancel(job.ConsumerTag, false))
+			require.NoError(t, stale.Channel.Cancel(job.ConsumerTag, false))
 			w.InvalidateLease(harness.Identity(t, "order-7"), leaseclient.StateRevoked)
 
-			other := startJobConsumer(w, "plain")
-			other.receive("order-7", "ship", "new")
+			other := harness.StartJobConsumer(w, "plain")
+			other.Receive("order-7", "ship", "new")
 			other.MustPut("order", `{"target":"order-7","by":"new"}`)
 
 			// CouchDB's revision check doesn't stop an attempt that reads the document again.
-			rev := sendThrough(stale.Sidecar, http.MethodGet, "/order", "").JSON()["_rev"]
+			rev := harness.SendThrough(stale.Sidecar, http.MethodGet, "/order", "").JSON()["_rev"]
 			stale.MustPut("order", fmt.Sprintf(`{"_rev":%q,"target":"order-7","by":"old"}`, rev))
 
 			stored := w.Get("order")

@@ -21,10 +21,10 @@ func TestDeliveryHasOnlyTheTokenOfItsOwnAttempt(t *testing.T) {
 	w.QueueJobs("x")
 	s := w.Start("plain")
 	s.WaitReady()
-	ch, jobs := startConsumer(s, w.Queue+"-jobs", 1)
+	ch, jobs := harness.StartConsumer(s, w.Queue+"-jobs", 1)
 	var latest uint64
 	nextRun := func() amqp091.Delivery {
-		d := awaitJob(w, jobs)
+		d := harness.AwaitJob(w, jobs)
 		held, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Identity(t, "x"), Deadline: time.Now().Add(time.Minute)})
 		require.NoError(t, err)
 		require.Equal(t, strconv.FormatUint(held.Lease.Token, 10), d.Headers[header])
@@ -50,9 +50,9 @@ func TestDeliveryHasOnlyTheTokenOfItsOwnAttempt(t *testing.T) {
 
 	delete(copied.Headers, "target")
 	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, copied))
-	assert.NotContains(t, awaitJob(w, jobs).Headers, header, "a job without a target")
+	assert.NotContains(t, harness.AwaitJob(w, jobs).Headers, header, "a job without a target")
 
 	require.NoError(t, w.Channel.Publish("", w.Queue, false, false, copied))
-	_, others := startConsumer(s, w.Queue, 1)
-	assert.NotContains(t, awaitJob(w, others).Headers, header, "a queue without leases")
+	_, others := harness.StartConsumer(s, w.Queue, 1)
+	assert.NotContains(t, harness.AwaitJob(w, others).Headers, header, "a queue without leases")
 }

@@ -21,10 +21,10 @@ func TestReloadRefusesToChangeTheKeyOfJobs(t *testing.T) {
 	t.Parallel()
 	ca := leasetest.NewAuthority(t)
 	front := ca.Issue("front")
-	s := startWithPolicy(t, policyWithKey("acount_id"),
+	s := harness.StartWithPolicy(t, policyWithKey("acount_id"),
 		"FENCERIDER_COUCH_LISTEN_CERT_FILE="+front.CertFile, "FENCERIDER_COUCH_LISTEN_KEY_FILE="+front.KeyFile)
 	w := s.World
-	_, jobs := startConsumer(s, w.Queue, 4)
+	_, jobs := harness.StartConsumer(s, w.Queue, 4)
 	send := func() {
 		require.NoError(t, w.Channel.Publish("", w.Queue, false, false, amqp091.Publishing{Body: []byte(`{"account_id":"big","order_id":"seven"}`)}))
 	}
@@ -32,15 +32,15 @@ func TestReloadRefusesToChangeTheKeyOfJobs(t *testing.T) {
 	runJob := func(key string) {
 		t.Helper()
 		send()
-		job := awaitJob(w, jobs)
+		job := harness.AwaitJob(w, jobs)
 		require.Equal(t, key != "", job.Headers["x-fencerider-job-lease"] != nil)
-		require.True(t, statusHas(s, key))
+		require.True(t, harness.StatusHas(s, key))
 		require.NoError(t, job.Ack(false))
 	}
 	reload := func(command, text string, wantCode int) string {
 		t.Helper()
 		harness.MustWrite(t, w.Policy, text)
-		code, out := runSocketCommand(s, command)
+		code, out := harness.RunSocketCommand(s, command)
 		require.Equal(t, wantCode, code, out)
 		return out
 	}
@@ -69,10 +69,10 @@ func TestReloadRefusesToChangeTheKeyOfJobs(t *testing.T) {
 	// Two jobs for one account still run one after the other.
 	send()
 	send()
-	first := awaitJob(w, jobs)
-	waitForCommandOutput(s, "status", "an earlier job for")
+	first := harness.AwaitJob(w, jobs)
+	harness.WaitForCommandOutput(s, "status", "an earlier job for")
 	require.NoError(t, first.Ack(false))
-	require.NoError(t, awaitJob(w, jobs).Ack(false))
+	require.NoError(t, harness.AwaitJob(w, jobs).Ack(false))
 
 	out = reload("reload --allow-key-change", policyWithKey("order_id"), 0)
 	assert.Contains(t, out, "can overlap")
@@ -84,11 +84,11 @@ func TestReloadRefusesToChangeTheKeyOfJobs(t *testing.T) {
 
 func TestObserveModeReloadsAnyKey(t *testing.T) {
 	t.Parallel()
-	s := startWithPolicy(t, policyWithKey("account_id"), "FENCERIDER_MODE=observe")
-	takeFromNewQueue(t, s, "-jobs", `{"account_id":"big"}`)
+	s := harness.StartWithPolicy(t, policyWithKey("account_id"), "FENCERIDER_MODE=observe")
+	harness.TakeFromNewQueue(t, s, "-jobs", `{"account_id":"big"}`)
 
 	harness.MustWrite(t, s.World.Policy, policyWithKey("order_id"))
-	code, out := runSocketCommand(s, "reload")
+	code, out := harness.RunSocketCommand(s, "reload")
 
 	assert.Zero(t, code, out)
 }

@@ -202,7 +202,7 @@ func TestSidecarThatExitsOnLeaseLoss(t *testing.T) {
 			w.InvalidateLease(harness.Identity(w.T, "target"), leaseclient.StateRevoked)
 		}, 5},
 		"released": {func(_ *harness.World, s *harness.Sidecar) {
-			s.Control("/v1/leases/release", fmt.Sprintf(`{"lease_id":%q}`, statusLease(s)["lease_id"]))
+			s.Control("/v1/leases/release", fmt.Sprintf(`{"lease_id":%q}`, harness.StatusLease(s)["lease_id"]))
 		}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {

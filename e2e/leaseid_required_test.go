@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"encoding/json"
 	"fmt"
 	"net/http"
 	"os"
@@ -17,7 +16,6 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/proxy/control"
 )
 
 // denyUnnamed is the line of a rule that demands names.
@@ -94,17 +92,11 @@ func isConfirmed(t *testing.T, ch *amqp091.Channel, key string, m amqp091.Publis
 	return confirm.Wait()
 }
 
-func statusOfSidecar(t *testing.T, s *harness.Sidecar) (status control.Status) {
-	t.Helper()
-	require.NoError(t, json.Unmarshal([]byte(s.StatusJSON(t)), &status))
-	return status
-}
-
 // finishWithoutRetry acknowledges a job, and waits until the sidecar has no job. A job that runs again would stay.
 func finishWithoutRetry(t *testing.T, s *harness.Sidecar, job amqp091.Delivery) {
 	t.Helper()
 	require.NoError(t, job.Ack(false))
-	leasetest.Eventually(t, "the job is over", func() bool { return len(statusOfSidecar(t, s).Jobs) == 0 })
+	leasetest.Eventually(t, "the job is over", func() bool { return len(harness.StatusOfSidecar(t, s).Jobs) == 0 })
 	assert.Zero(t, s.World.QueueDepth(s.World.Queue+"-jobs"), "jobs in the queue")
 }
 
@@ -112,7 +104,7 @@ func finishWithoutRetry(t *testing.T, s *harness.Sidecar, job amqp091.Delivery) 
 func nextJobAfterStoppedAttempt(t *testing.T, s *harness.Sidecar) amqp091.Delivery {
 	t.Helper()
 	w := s.World
-	lost := takeFromNewQueue(t, s, "-jobs", `{"t":"own"}`)
+	lost := harness.TakeFromNewQueue(t, s, "-jobs", `{"t":"own"}`)
 	require.NoError(t, lost.Acknowledger.(*amqp091.Channel).Close())
 	_, socket := s.DialEvents()
 	fmt.Fprintf(socket, "{\"ack\":%q}\n", leaseOfJob(lost))
@@ -159,7 +151,7 @@ func TestEachKindOfDocumentWriteRequiresALeaseID(t *testing.T) {
 		`{"t":"own","_attachments":{"a":{"follows":true,"length":1}}}` + "\r\n--b\r\n\r\nx\r\n--b--"
 	w := harness.NewWorld(t)
 	s := startWithPolicyLine(t, w, denyUnnamed)
-	job := takeFromNewQueue(t, s, "-jobs", body)
+	job := harness.TakeFromNewQueue(t, s, "-jobs", body)
 	stored := func(id string) string {
 		rev, _ := w.Direct(http.MethodPut, "/"+id, body, http.StatusCreated).JSON()["rev"].(string)
 		return rev
@@ -249,13 +241,13 @@ func TestRefusedCopyWithoutLeaseIDRetriesNoJob(t *testing.T) {
 rabbit: {rules: [{exchange: "", key: t, unnamed: deny}], acks: [{queue: "*-jobs", key: t, retry_and_reply: by_rules}]}`)
 	s := w.Start("guarded", "FENCERIDER_TTL_DEFAULT=1m")
 	s.WaitReady()
-	job := takeFromNewQueue(t, s, "-jobs", `{"t":"own"}`)
+	job := harness.TakeFromNewQueue(t, s, "-jobs", `{"t":"own"}`)
 
 	require.False(t, isConfirmed(t, s.Worker().Channel, w.Queue+"-jobs", amqp091.Publishing{Body: job.Body}))
 
-	require.Empty(t, statusOfSidecar(t, s).Jobs[0].Detail, "the job is marked for a retry")
+	require.Empty(t, harness.StatusOfSidecar(t, s).Jobs[0].Detail, "the job is marked for a retry")
 	finishWithoutRetry(t, s, job)
-	assert.Len(t, statusOfSidecar(t, s).LostResults, 1)
+	assert.Len(t, harness.StatusOfSidecar(t, s).LostResults, 1)
 }
 
 func TestMessageWithoutLeaseIDClosesNoChannelWithJobs(t *testing.T) {
@@ -273,8 +265,8 @@ func TestMessageWithoutLeaseIDClosesNoChannelWithJobs(t *testing.T) {
 
 	require.NoError(t, plain.Qos(1, 0, false), "the channel is open")
 	finishWithoutRetry(t, s, job)
-	requireOnlyResult(w, `{"t":"own","result":"new"}`)
-	status := statusOfSidecar(t, s)
+	harness.RequireOnlyResult(w, `{"t":"own","result":"new"}`)
+	status := harness.StatusOfSidecar(t, s)
 	require.Len(t, status.LostResults, 1)
 	assert.Regexp(t, "omitted the lease ID header, or a thread or subprocess of a stale attempt is still running$", status.LostResults[0].Cause)
 	assert.Empty(t, status.Hints)
@@ -300,7 +292,7 @@ func TestMessageWithoutLeaseIDFailsItsTransactionAndRetriesNoJob(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	s := startWithPolicyLine(t, w, denyUnnamed)
-	job := takeFromNewQueue(t, s, "-jobs", `{"t":"own"}`)
+	job := harness.TakeFromNewQueue(t, s, "-jobs", `{"t":"own"}`)
 	tx, err := s.Worker().Conn.Channel()
 	require.NoError(t, err)
 	require.NoError(t, tx.Tx())
@@ -318,7 +310,7 @@ func TestRetryInATransactionNeedsACurrentLeaseIfLeaseIDIsRequired(t *testing.T) 
 	t.Parallel()
 	w := harness.NewWorld(t)
 	s := startWithPolicyLine(t, w, denyUnnamed)
-	job := takeFromNewQueue(t, s, "-jobs", `{"t":"own"}`)
+	job := harness.TakeFromNewQueue(t, s, "-jobs", `{"t":"own"}`)
 	tx, err := s.Worker().Conn.Channel()
 	require.NoError(t, err)
 	require.NoError(t, tx.Tx())
@@ -348,14 +340,14 @@ func TestOversizedReplyWithLeaseIDRetriesNoJob(t *testing.T) {
 
 func TestBorrowedLeaseCountsAsALeaseID(t *testing.T) {
 	t.Parallel()
-	w := newSharedLockWorld(t, "guarded")
+	w := harness.NewSharedLockWorld(t, "guarded")
 	w.WithPolicy("borrow.yaml")
 	policy, err := os.ReadFile(w.Policy)
 	require.NoError(t, err)
 	harness.MustWrite(t, w.Policy, strings.ReplaceAll(string(policy), "adopt:", denyUnnamed+"\n      adopt:"))
-	server := w.Start("guarded", w.setting)
+	server := w.Start("guarded", w.Setting)
 	server.WaitReady()
-	lease := w.grant(w.identity("one"), time.Hour)
+	lease := w.Grant(w.Identity("one"), time.Hour)
 	withoutLease := fmt.Sprintf(`{"target_id":%q}`, lease.Identity.TargetID)
 
 	server.MustPut("borrowed", bodyWithLease(lease))
@@ -369,15 +361,15 @@ func TestBorrowedLeaseCountsAsALeaseID(t *testing.T) {
 
 func TestStaleAttemptsCopyThatBorrowsALeaseIsDiscarded(t *testing.T) {
 	t.Parallel()
-	w := newSharedLockWorld(t, "guarded")
+	w := harness.NewSharedLockWorld(t, "guarded")
 	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
 	const borrows = `key: target_id, adopt: {lease_id: "{body.lease_id}", fencing_token: "{body.fencing_token}"}`
 	harness.MustWrite(t, w.Policy, `version: 2
 defaults: {tenant_id: tenant, program_id: program, target_namespace: ns, actor_name: actor}
 rabbit: {rules: [{exchange: "", unnamed: deny, `+borrows+`}], acks: [{queue: "*-jobs", `+borrows+`}]}`)
-	s := w.Start("guarded", w.setting, "FENCERIDER_TTL_DEFAULT=1m")
+	s := w.Start("guarded", w.Setting, "FENCERIDER_TTL_DEFAULT=1m")
 	s.WaitReady()
-	lost := takeFromNewQueue(t, s, "-jobs", bodyWithLease(w.grant(w.identity("one"), time.Hour)))
+	lost := harness.TakeFromNewQueue(t, s, "-jobs", bodyWithLease(w.Grant(w.Identity("one"), time.Hour)))
 	require.NoError(t, lost.Acknowledger.(*amqp091.Channel).Close())
 
 	assert.True(t, isConfirmed(t, s.Worker().Channel, w.Queue+"-jobs", amqp091.Publishing{Body: lost.Body}))
@@ -416,11 +408,11 @@ func TestStatusCountsFencedWritesWithoutLeaseID(t *testing.T) {
 			says(3)
 			assert.EqualValues(t, 1, s.Metric(`fencerider_unnamed_writes_total{adapter="couch"}`))
 			assert.EqualValues(t, 2, s.Metric(`fencerider_unnamed_writes_total{adapter="rabbit"}`))
-			waitForCommandOutput(s, "sidecars", "writes without a lease ID: 3")
+			harness.WaitForCommandOutput(s, "sidecars", "writes without a lease ID: 3")
 			if c.mode == "enforce" {
-				waitForCommandOutput(s, "status", "database "+w.DB+" ship 1 time", "the default exchange ship 2 times")
+				harness.WaitForCommandOutput(s, "status", "database "+w.DB+" ship 1 time", "the default exchange ship 2 times")
 			}
-			assert.Empty(t, statusOfSidecar(t, s).Refusals)
+			assert.Empty(t, harness.StatusOfSidecar(t, s).Refusals)
 		})
 	}
 }
@@ -447,9 +439,9 @@ rabbit: {rules: [{exchange: "", %[1]s, unnamed: deny}], acks: [{queue: "*-jobs",
 
 			assert.Equal(t, http.StatusForbidden, answer.Code)
 			assert.Regexp(t, "policy_denied.*usr_id", answer.Body)
-			status := waitForCommandOutput(s, "status", "dropped results (", "how to fix")
+			status := harness.WaitForCommandOutput(s, "status", "dropped results (", "how to fix")
 			assert.Regexp(t, "how to fix.*(spelling|user_id).* no lease is held", status)
-			assert.NotRegexp(t, "header|on_write", answer.Body+status+waitForCommandOutput(s, "failures", "usr_id"))
+			assert.NotRegexp(t, "header|on_write", answer.Body+status+harness.WaitForCommandOutput(s, "failures", "usr_id"))
 		})
 	}
 }

@@ -69,7 +69,7 @@ func TestWriteWithLeaseIDIsCheckedAgainstThatLease(t *testing.T) {
 	all := []string{"post", "bulk", "message", "message"}
 	w := harness.NewWorld(t)
 	s := startAcquiringOnWrite(t, w)
-	lost := takeFromNewQueue(t, s, "-jobs", `{"t":"own"}`)
+	lost := harness.TakeFromNewQueue(t, s, "-jobs", `{"t":"own"}`)
 
 	require.NoError(t, lost.Acknowledger.(*amqp091.Channel).Close())
 	again, err := s.Worker().Channel.Consume(w.Queue+"-jobs", "", false, false, false, false, nil)
@@ -82,7 +82,7 @@ func TestWriteWithLeaseIDIsCheckedAgainstThatLease(t *testing.T) {
 	}
 
 	require.NoError(t, second.Ack(false))
-	takeFromNewQueue(t, startAcquiringOnWrite(t, w), "-later-jobs", `{"t":"own"}`)
+	harness.TakeFromNewQueue(t, startAcquiringOnWrite(t, w), "-later-jobs", `{"t":"own"}`)
 	assert.NotContains(t, s.Logs(), "lost_result")
 	assert.Empty(t, acceptedWritesWithLeaseID(t, s, second, "own"), "the acknowledged run writes beside the next job")
 }
@@ -91,7 +91,7 @@ func TestLeaseIDInTheWrongHeaderIsLogged(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	s := startAcquiringOnWrite(t, w)
-	job := takeFromNewQueue(t, s, "-jobs", `{"t":"own"}`)
+	job := harness.TakeFromNewQueue(t, s, "-jobs", `{"t":"own"}`)
 	lease := job.Headers["x-fencerider-job-lease"].(string)
 
 	// The first message has all headers of its job, which is no mistake.
@@ -115,15 +115,15 @@ func TestRetryMessageWithLeaseIDPassesAfterTheAck(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	s, other := startAcquiringOnWrite(t, w), startAcquiringOnWrite(t, w)
-	job := takeFromNewQueue(t, s, "-jobs", `{"t":"own"}`)
+	job := harness.TakeFromNewQueue(t, s, "-jobs", `{"t":"own"}`)
 	require.NoError(t, job.Ack(false))
-	takeFromNewQueue(t, other, "-later-jobs", `{"t":"own"}`)
+	harness.TakeFromNewQueue(t, other, "-later-jobs", `{"t":"own"}`)
 
 	confirm, err := s.Worker().Channel.PublishWithDeferredConfirm("", w.Queue, false, false, withLeaseID(job, string(job.Body)))
 
 	require.NoError(t, err)
 	require.True(t, confirm.Wait(), "the retry is confirmed")
-	requireOnlyResult(w, string(job.Body))
+	harness.RequireOnlyResult(w, string(job.Body))
 }
 
 // withLeaseID returns a message that names the lease of a job.
@@ -135,7 +135,7 @@ func TestOpenTransactionLetsNoStaleAttemptWrite(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	s := startAcquiringOnWrite(t, w)
-	a, b := takeFromNewQueue(t, s, "-a-jobs", `{"t":"a"}`), takeFromNewQueue(t, s, "-b-jobs", `{"t":"b"}`)
+	a, b := harness.TakeFromNewQueue(t, s, "-a-jobs", `{"t":"a"}`), harness.TakeFromNewQueue(t, s, "-b-jobs", `{"t":"b"}`)
 	tx, err := s.Worker().Conn.Channel()
 	require.NoError(t, err)
 	require.NoError(t, tx.Tx())

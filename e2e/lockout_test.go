@@ -38,7 +38,7 @@ func TestMistypedPasswordStaysBelowTheLockout(t *testing.T) {
 	s, logins := startRefused(t, http.StatusUnauthorized, client.WrongPassword)
 
 	for range lockoutAt {
-		waitForCommandOutput(s, "status", "- couchdb login refused", "password is wrong")
+		harness.WaitForCommandOutput(s, "status", "- couchdb login refused", "password is wrong")
 		res, err := http.Get("http://" + s.Couch + "/db/doc")
 		require.NoError(t, err)
 		require.NoError(t, res.Body.Close())
@@ -53,5 +53,5 @@ func TestStatusNamesALockout(t *testing.T) {
 	s, _ := startRefused(t, http.StatusForbidden, client.LockedOut)
 
 	const state = " login refused: CouchDB has locked the user out"
-	waitForCommandOutput(s, "status", "- couchdb"+state, "- registry"+state)
+	harness.WaitForCommandOutput(s, "status", "- couchdb"+state, "- registry"+state)
 }

@@ -11,15 +11,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// waitForAlert waits until a sidecar has logged an alert. Each look at its readiness runs its checks.
-func waitForAlert(s *harness.Sidecar, kind string) {
-	s.World.T.Helper()
-	leasetest.Eventually(s.World.T, "the alert "+kind, func() bool {
-		s.Readiness()
-		return strings.Contains(s.Logs(), `"alert":"`+kind+`"`)
-	})
-}
-
 func TestLostShardShowsInReadinessDoctorAndAlerts(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
@@ -27,13 +18,13 @@ func TestLostShardShowsInReadinessDoctorAndAlerts(t *testing.T) {
 	s := w.Start("guarded")
 	s.WaitReady()
 	own.Do("DEL", "{"+w.Namespace+":s1}:marker")
-	waitForAlert(s, "forgotten")
+	harness.WaitForAlert(s, "forgotten")
 	ready, checks := s.Readiness()
 	assert.False(t, ready, checks)
-	by, code := doctor(w, nil)
-	assertFinding(t, by, "lease store: shards", "failed", "shard 1 is absent", "fencerider recover")
+	by, code := harness.Doctor(w, nil)
+	harness.AssertFinding(t, by, "lease store: shards", "failed", "shard 1 is absent", "fencerider recover")
 	assert.Equal(t, 1, code, "the exit code of doctor")
-	runRecover(w)
+	harness.RunRecover(w)
 	s.WaitReady()
 }
 
@@ -50,21 +41,21 @@ func TestLostRegistryIsRestoredBeforeTheNextRestart(t *testing.T) {
 	s.MustPut("one", `{}`)
 	s.Stop()
 	lose()
-	by, _ := doctor(w, nil)
-	assertFinding(t, by, "registry: reservations", "failed", "would close the namespace", "restores the reservations")
+	by, _ := harness.Doctor(w, nil)
+	harness.AssertFinding(t, by, "registry: reservations", "failed", "would close the namespace", "restores the reservations")
 
 	s = w.Start("guarded")
-	waitForAlert(s, "registry_lost")
+	harness.WaitForAlert(s, "registry_lost")
 	s.WaitReady()
 	lose()
 	leasetest.Eventually(t, "the running sidecar notices the second loss", func() bool {
 		s.Readiness()
 		return strings.Count(s.Logs(), `"alert":"registry_lost"`) == 2
 	})
-	by, _ = doctor(w, nil)
-	assertFinding(t, by, "registry: reservations", "ok", "", "")
+	by, _ = harness.Doctor(w, nil)
+	harness.AssertFinding(t, by, "registry: reservations", "ok", "", "")
 
 	own.Restart()
-	waitUntilWritable(w.StartWithLease("guarded", "a"), "two")
-	assertTokenIncreased(w, "one", "two")
+	harness.WaitUntilWritable(w.StartWithLease("guarded", "a"), "two")
+	harness.AssertTokenIncreased(w, "one", "two")
 }

@@ -27,18 +27,18 @@ func sendEvent(w *harness.World, ch *amqp091.Channel) {
 
 func TestMarkedEventArrivesAfterAnOutageOfTheStore(t *testing.T) {
 	t.Parallel()
-	l := newFaultFixture(t, 1, "FENCERIDER_WRITE_TIMEOUT=4s")
+	l := harness.NewFaultFixture(t, 1, "FENCERIDER_WRITE_TIMEOUT=4s")
 	events := plainChannel(l.Sidecar)
 
-	l.store.SetDown(true)
+	l.StoreLink.SetDown(true)
 	sendEvent(l.World, events)
-	marked := harness.Async(t, func() int { return l.put(`"event":"published"`) })
-	waitForJobStatus(l.Sidecar, "is waiting for an earlier message without a confirm and the lease store")
+	marked := harness.Async(t, func() int { return l.PutFields(`"event":"published"`) })
+	harness.WaitForJobStatus(l.Sidecar, "is waiting for an earlier message without a confirm and the lease store")
 	<-time.After(12 * time.Second) // the outage is longer than a write waits
-	l.store.SetDown(false)
+	l.StoreLink.SetDown(false)
 
 	assert.Equal(t, http.StatusCreated, marked())
-	requireOnlyResult(l.World, "event")
+	harness.RequireOnlyResult(l.World, "event")
 }
 
 func TestMarkWaitsUnderAFixedKey(t *testing.T) {
@@ -51,22 +51,22 @@ func TestMarkWaitsUnderAFixedKey(t *testing.T) {
 	store.SetDown(true)
 	sendEvent(w, events)
 	marked := harness.Async(t, func() error { _, err := s.Put("mark", `{}`); return err })
-	waitForJobStatus(s, "a write is waiting for an earlier message without a confirm and the lease store")
+	harness.WaitForJobStatus(s, "a write is waiting for an earlier message without a confirm and the lease store")
 	store.SetDown(false)
 
 	require.NoError(t, marked())
-	requireOnlyResult(w, "event")
+	harness.RequireOnlyResult(w, "event")
 }
 
 func TestMarkIsRefusedWithTheLeaseOfItsEvent(t *testing.T) {
 	t.Parallel()
-	l := newFaultFixture(t, 1, "FENCERIDER_WRITE_TIMEOUT=3s", "FENCERIDER_TTL_DEFAULT=10s")
+	l := harness.NewFaultFixture(t, 1, "FENCERIDER_WRITE_TIMEOUT=3s", "FENCERIDER_TTL_DEFAULT=10s")
 	events := plainChannel(l.Sidecar)
 
-	l.store.SetDown(true)
+	l.StoreLink.SetDown(true)
 	sendEvent(l.World, events)
 
-	assert.Equal(t, http.StatusForbidden, l.put(`"event":"published"`))
+	assert.Equal(t, http.StatusForbidden, l.PutFields(`"event":"published"`))
 	l.World.Direct(http.MethodGet, "/x", "", http.StatusNotFound)
 	assert.Empty(t, l.World.DrainQueue())
 }
@@ -82,7 +82,7 @@ func TestCloseRightAfterADroppedMessageFails(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			l := newFaultFixture(t, 1)
+			l := harness.NewFaultFixture(t, 1)
 			events := plainChannel(l.Sidecar)
 			closed := events.NotifyClose(make(chan *amqp091.Error, 1))
 			l.World.InvalidateLease(harness.Identity(t, "x"), leaseclient.StateRevoked)

@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -18,53 +17,6 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
-
-// worldWithMaxRequeues has a queue of jobs with dead letters, and a rule with max_requeues. Its dead letters go to the world's queue.
-func worldWithMaxRequeues(t *testing.T, maxRequeues int, arguments amqp091.Table) *harness.World {
-	t.Helper()
-	w := harness.NewWorld(t)
-	w.WithJobs("max_requeues: " + strconv.Itoa(maxRequeues))
-	all := amqp091.Table{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": w.Queue}
-	for name, value := range arguments {
-		all[name] = value
-	}
-	_, err := w.Channel.QueueDelete(w.Queue+"-jobs", false, false, false)
-	require.NoError(t, err)
-	_, err = w.Channel.QueueDeclare(w.Queue+"-jobs", true, false, false, false, all)
-	require.NoError(t, err)
-	return w
-}
-
-func sendJob(w *harness.World, key, id string) {
-	w.T.Helper()
-	job := amqp091.Publishing{Headers: amqp091.Table{"target": key}, MessageId: id, DeliveryMode: amqp091.Persistent}
-	require.NoError(w.T, w.Channel.Publish("", w.Queue+"-jobs", false, false, job))
-}
-
-// requeueUntil has a worker requeue each job until it gets a certain one. It returns the number of those runs.
-func (k jobConsumer) requeueUntil(id string) (runs int) {
-	k.World.T.Helper()
-	for job := awaitJob(k.World, k.jobs); ; job = awaitJob(k.World, k.jobs) {
-		if job.MessageId == id {
-			require.NoError(k.World.T, job.Ack(false))
-			return runs
-		}
-		runs++
-		require.Less(k.World.T, runs, 15, "the runs of %s", job.MessageId)
-		require.NoError(k.World.T, job.Nack(false, true))
-	}
-}
-
-func deadLetter(w *harness.World) (message amqp091.Delivery) {
-	w.T.Helper()
-	leasetest.Eventually(w.T, "a dead letter", func() bool {
-		var found bool
-		var err error
-		message, found, err = w.Channel.Get(w.Queue, true)
-		return err == nil && found
-	})
-	return message
-}
 
 // assertAttempts allows two further runs: on a busy machine a sidecar can stall, and then counts nothing.
 func assertAttempts(t *testing.T, want, got int) {
@@ -82,30 +34,30 @@ func TestJobThatAlwaysFailsIsDeadLettered(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := worldWithMaxRequeues(t, 4, arguments)
-			first := startJobConsumer(w, "plain")
-			sendJob(w, "order-7", "bad")
+			w := harness.WorldWithMaxRequeues(t, 4, arguments)
+			first := harness.StartJobConsumer(w, "plain")
+			harness.SendJob(w, "order-7", "bad")
 			for range 3 {
-				require.NoError(t, awaitJob(w, first.jobs).Nack(false, true))
+				require.NoError(t, harness.AwaitJob(w, first.Jobs).Nack(false, true))
 			}
-			awaitJob(w, first.jobs)
-			first.closeChannel()
+			harness.AwaitJob(w, first.Jobs)
+			first.CloseChannel()
 			first.Stop()
 
-			second := startJobConsumer(w, "plain")
-			job := awaitJob(w, second.jobs)
-			sendJob(w, "order-7", "next")
+			second := harness.StartJobConsumer(w, "plain")
+			job := harness.AwaitJob(w, second.Jobs)
+			harness.SendJob(w, "order-7", "next")
 			require.NoError(t, job.Nack(false, true))
-			runs := 1 + second.requeueUntil("next")
+			runs := 1 + second.RequeueUntil("next")
 
 			assertAttempts(t, 2, runs)
-			assert.Equal(t, "bad", deadLetter(w).MessageId)
-			assert.EqualValues(t, 1, alertsOfKind(second.Sidecar, "job_given_up"))
-			waitForCommandOutput(second.Sidecar, "failures", "rejected (given_up) order-7", "id bad", "requeued the job 5 times")
+			assert.Equal(t, "bad", harness.AwaitDeadLetter(w).MessageId)
+			assert.EqualValues(t, 1, harness.AlertsOfKind(second.Sidecar, "job_given_up"))
+			harness.WaitForCommandOutput(second.Sidecar, "failures", "rejected (given_up) order-7", "id bad", "requeued the job 5 times")
 
-			sendJob(w, "order-7", "bad")
-			sendJob(w, "order-7", "last")
-			assertAttempts(t, 5, second.requeueUntil("last"))
+			harness.SendJob(w, "order-7", "bad")
+			harness.SendJob(w, "order-7", "last")
+			assertAttempts(t, 5, second.RequeueUntil("last"))
 		})
 	}
 }
@@ -113,30 +65,30 @@ func TestJobThatAlwaysFailsIsDeadLettered(t *testing.T) {
 func TestHealthyJobIsNotDeadLettered(t *testing.T) {
 	t.Parallel()
 	type scene struct {
-		jobConsumer
+		harness.JobConsumer
 		couchDB, broker *leasetest.Link
 	}
 	requeue := func(s *scene, job amqp091.Delivery) { require.NoError(s.World.T, job.Nack(false, true)) }
-	consumeAgain := func(s *scene) { s.channel, s.jobs = startConsumer(s.Sidecar, s.World.Queue+"-jobs", 1) }
+	consumeAgain := func(s *scene) { s.Channel, s.Jobs = harness.StartConsumer(s.Sidecar, s.World.Queue+"-jobs", 1) }
 	for name, interrupt := range map[string]func(*scene, amqp091.Delivery){
 		"a cancel follows the requeue": func(s *scene, job amqp091.Delivery) {
 			requeue(s, job)
-			require.NoError(s.World.T, s.channel.Cancel(job.ConsumerTag, false))
+			require.NoError(s.World.T, s.Channel.Cancel(job.ConsumerTag, false))
 			consumeAgain(s)
 		},
 		"the requeue follows a cancel": func(s *scene, job amqp091.Delivery) {
-			require.NoError(s.World.T, s.channel.Cancel(job.ConsumerTag, false))
+			require.NoError(s.World.T, s.Channel.Cancel(job.ConsumerTag, false))
 			requeue(s, job)
 			consumeAgain(s)
 		},
 		"the worker shuts down": func(s *scene, job amqp091.Delivery) {
 			requeue(s, job)
-			s.closeChannel()
+			s.CloseChannel()
 			consumeAgain(s)
 		},
 		"a read fails": func(s *scene, job amqp091.Delivery) {
 			s.couchDB.SetDown(true)
-			require.GreaterOrEqual(s.World.T, sendThrough(s.Sidecar, http.MethodGet, "/doc", "").Code, http.StatusBadGateway)
+			require.GreaterOrEqual(s.World.T, harness.SendThrough(s.Sidecar, http.MethodGet, "/doc", "").Code, http.StatusBadGateway)
 			s.couchDB.SetDown(false)
 			requeue(s, job)
 		},
@@ -151,7 +103,7 @@ func TestHealthyJobIsNotDeadLettered(t *testing.T) {
 			require.Error(s.World.T, err)
 			release()
 			requeue(s, job)
-			deadLetter(s.World) // the message itself
+			harness.AwaitDeadLetter(s.World) // the message itself
 		},
 		"RabbitMQ takes no further connection": func(s *scene, job amqp091.Delivery) {
 			s.broker.Redirect(harness.FreeAddr(s.World.T))
@@ -163,17 +115,17 @@ func TestHealthyJobIsNotDeadLettered(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := worldWithMaxRequeues(t, 1, nil)
+			w := harness.WorldWithMaxRequeues(t, 1, nil)
 			couchDB, couchURL := harness.Link(t, w.Couch)
 			broker, brokerURL := harness.Link(t, w.AMQP)
-			s := &scene{startJobConsumer(w, "plain", "FENCERIDER_COUCHDB_URL="+couchURL, "FENCERIDER_AMQP_URL="+brokerURL), couchDB, broker}
-			sendJob(w, "order-7", "healthy")
+			s := &scene{harness.StartJobConsumer(w, "plain", "FENCERIDER_COUCHDB_URL="+couchURL, "FENCERIDER_AMQP_URL="+brokerURL), couchDB, broker}
+			harness.SendJob(w, "order-7", "healthy")
 
 			for range 3 {
-				interrupt(s, awaitJob(w, s.jobs))
+				interrupt(s, harness.AwaitJob(w, s.Jobs))
 			}
 
-			assert.Zero(t, s.requeueUntil("healthy"))
+			assert.Zero(t, s.RequeueUntil("healthy"))
 			assert.Zero(t, w.QueueDepth(w.Queue), "dead letters")
 		})
 	}
@@ -188,12 +140,12 @@ func TestShutdownWithAWaitingJobDeadLettersNoJob(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := worldWithMaxRequeues(t, 1, amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": 100})
-			holder := startJobConsumer(w, "plain")
-			inHand := holder.receive("order-8", "ship", "long")
-			require.NoError(t, holder.channel.Cancel(inHand.ConsumerTag, false))
-			sendJob(w, "order-8", "waiting")
-			sendJob(w, "order-7", "healthy")
+			w := harness.WorldWithMaxRequeues(t, 1, amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": 100})
+			holder := harness.StartJobConsumer(w, "plain")
+			inHand := holder.Receive("order-8", "ship", "long")
+			require.NoError(t, holder.Channel.Cancel(inHand.ConsumerTag, false))
+			harness.SendJob(w, "order-8", "waiting")
+			harness.SendJob(w, "order-7", "healthy")
 			s := w.Start("plain")
 			s.WaitReady()
 
@@ -204,14 +156,14 @@ func TestShutdownWithAWaitingJobDeadLettersNoJob(t *testing.T) {
 				jobs, err := ch.Consume(w.Queue+"-jobs", "", false, false, false, false, nil)
 				require.NoError(t, err)
 				if life == 0 { // the one failure that the rule allows
-					require.NoError(t, awaitJob(w, jobs).Nack(false, true))
+					require.NoError(t, harness.AwaitJob(w, jobs).Nack(false, true))
 				}
-				require.NoError(t, awaitJob(w, jobs).Nack(false, true))
+				require.NoError(t, harness.AwaitJob(w, jobs).Nack(false, true))
 				require.NoError(t, shutDown(conn, ch))
 			}
 
-			_, jobs := startConsumer(s, w.Queue+"-jobs", 1)
-			assert.Equal(t, "healthy", awaitJob(w, jobs).MessageId)
+			_, jobs := harness.StartConsumer(s, w.Queue+"-jobs", 1)
+			assert.Equal(t, "healthy", harness.AwaitJob(w, jobs).MessageId)
 			assert.Zero(t, w.QueueDepth(w.Queue), "dead letters")
 		})
 	}
@@ -220,25 +172,25 @@ func TestShutdownWithAWaitingJobDeadLettersNoJob(t *testing.T) {
 // The sidecar delays the close of a channel whose waiting jobs it has just requeued, and so the worker's next close.
 func TestShutdownOfTwoChannelsDeadLettersNoJob(t *testing.T) {
 	t.Parallel()
-	w := worldWithMaxRequeues(t, 1, nil)
-	holder := startJobConsumer(w, "plain")
-	inHand := holder.receive("order-8", "ship", "long")
-	require.NoError(t, holder.channel.Cancel(inHand.ConsumerTag, false))
+	w := harness.WorldWithMaxRequeues(t, 1, nil)
+	holder := harness.StartJobConsumer(w, "plain")
+	inHand := holder.Receive("order-8", "ship", "long")
+	require.NoError(t, holder.Channel.Cancel(inHand.ConsumerTag, false))
 	s := w.Start("plain")
 	s.WaitReady()
 	worker := s.Worker()
 	jobs, err := worker.Channel.Consume(w.Queue+"-jobs", "", false, false, false, false, nil)
 	require.NoError(t, err)
-	sendJob(w, "order-7", "healthy")
-	require.NoError(t, awaitJob(w, jobs).Nack(false, true)) // the one failure that the rule allows
-	job := awaitJob(w, jobs)
+	harness.SendJob(w, "order-7", "healthy")
+	require.NoError(t, harness.AwaitJob(w, jobs).Nack(false, true)) // the one failure that the rule allows
+	job := harness.AwaitJob(w, jobs)
 	other, err := worker.Conn.Channel()
 	require.NoError(t, err)
 	_, err = other.Consume(w.Queue+"-jobs", "other", false, false, false, false, amqp091.Table{"x-priority": 1})
 	require.NoError(t, err)
-	sendJob(w, "order-8", "waiting")
+	harness.SendJob(w, "order-8", "waiting")
 	leasetest.Eventually(t, "the second job waits in the sidecar", func() bool {
-		_, status := runSocketCommand(s, "status")
+		_, status := harness.RunSocketCommand(s, "status")
 		return strings.Contains(status, "order-8")
 	})
 
@@ -248,27 +200,27 @@ func TestShutdownOfTwoChannelsDeadLettersNoJob(t *testing.T) {
 	require.NoError(t, other.Close())
 	require.NoError(t, worker.Channel.Close())
 
-	_, jobs = startConsumer(s, w.Queue+"-jobs", 1)
-	assert.Equal(t, "healthy", awaitJob(w, jobs).MessageId)
+	_, jobs = harness.StartConsumer(s, w.Queue+"-jobs", 1)
+	assert.Equal(t, "healthy", harness.AwaitJob(w, jobs).MessageId)
 	assert.Zero(t, w.QueueDepth(w.Queue), "dead letters")
 }
 
 func TestDeployUnderExecDeadLettersNoJob(t *testing.T) {
 	t.Parallel()
 	const slowToExit = `trap 'echo stops' TERM; echo runs; until [ -e "$1/exit" ]; do sleep 0.1; done`
-	w := worldWithMaxRequeues(t, 1, nil)
+	w := harness.WorldWithMaxRequeues(t, 1, nil)
 	out, dir := &harness.Output{}, t.TempDir()
-	k := jobConsumer{Sidecar: w.StartWith("plain", out, []string{"exec", "--grace", "5m", "--", "sh", "-c", slowToExit, "sh", dir})}
+	k := harness.JobConsumer{Sidecar: w.StartWith("plain", out, []string{"exec", "--grace", "5m", "--", "sh", "-c", slowToExit, "sh", dir})}
 	k.WaitForOutput(out, "runs")
-	k.channel, k.jobs = startConsumer(k.Sidecar, w.Queue+"-jobs", 1)
-	sendJob(w, "order-7", "healthy")
-	job := awaitJob(w, k.jobs)
+	k.Channel, k.Jobs = harness.StartConsumer(k.Sidecar, w.Queue+"-jobs", 1)
+	harness.SendJob(w, "order-7", "healthy")
+	job := harness.AwaitJob(w, k.Jobs)
 
 	k.Signal(syscall.SIGTERM)
 	k.WaitForOutput(out, "stops")
 	for range 4 {
 		require.NoError(t, job.Nack(false, true))
-		job = awaitJob(w, k.jobs)
+		job = harness.AwaitJob(w, k.Jobs)
 	}
 
 	assert.Zero(t, w.QueueDepth(w.Queue), "dead letters")
@@ -296,34 +248,34 @@ func TestJobThatKeepsFailingIsReported(t *testing.T) {
 			harness.MustWrite(t, w.Policy, "version: 2\n"+
 				"defaults: {tenant_id: tenant, program_id: program, target_namespace: ns, actor_name: actor}\n"+
 				"rabbit: {acks: [{queue: "+w.Queue+"-jobs, "+c.rule+"}]}")
-			k := startJobConsumer(w, "plain")
-			job := k.receive("order-7", "ship", "bad")
-			sendThrough(k.Sidecar, http.MethodPut, "/doc", "{}")
+			k := harness.StartJobConsumer(w, "plain")
+			job := k.Receive("order-7", "ship", "bad")
+			harness.SendThrough(k.Sidecar, http.MethodPut, "/doc", "{}")
 
 			leasetest.Eventually(t, "the alert", func() bool {
 				require.NoError(t, job.Nack(false, true))
-				job = awaitJob(w, k.jobs)
-				return alertsOfKind(k.Sidecar, "job_failing") > 0
+				job = harness.AwaitJob(w, k.Jobs)
+				return harness.AlertsOfKind(k.Sidecar, "job_failing") > 0
 			})
 
-			code, status := runSocketCommand(k.Sidecar, "status")
+			code, status := harness.RunSocketCommand(k.Sidecar, "status")
 			firstLine, _, _ := strings.Cut(status, "\n")
 			assert.Zero(t, code)
 			assert.Contains(t, firstLine, "ready; 1 job keeps failing")
-			waitForCommandOutput(k.Sidecar, "status", c.key+" "+w.Queue+"-jobs (ship, id bad)")
-			assert.Contains(t, waitForPageText(t, k.Sidecar, "Jobs that keep failing"), "(ship, id bad)")
+			harness.WaitForCommandOutput(k.Sidecar, "status", c.key+" "+w.Queue+"-jobs (ship, id bad)")
+			assert.Contains(t, harness.WaitForPageText(t, k.Sidecar, "Jobs that keep failing"), "(ship, id bad)")
 			assert.Equal(t, 1, strings.Count(k.Logs(), `"alert":"job_failing"`))
 			if c.advice != "" {
-				assert.Contains(t, pageFor(t, k.Sidecar, "localhost", "").Body, `class="bad">policy_denied`)
-				assert.Contains(t, pageFor(t, k.Sidecar, "status.example.com", "").Body, `data-name="cause" class="bad"></td>`)
-				why := waitForCommandOutput(k.Sidecar, "why order-7", "reject it", c.advice, "at worker")
+				assert.Contains(t, harness.PageFor(t, k.Sidecar, "localhost", "").Body, `class="bad">policy_denied`)
+				assert.Contains(t, harness.PageFor(t, k.Sidecar, "status.example.com", "").Body, `data-name="cause" class="bad"></td>`)
+				why := harness.WaitForCommandOutput(k.Sidecar, "why order-7", "reject it", c.advice, "at worker")
 				assert.NotContains(t, why, "force-release")
 				assert.Equal(t, strings.Contains(c.advice, "max_requeues"), strings.Contains(why, "max_requeues"))
 			}
 
 			require.NoError(t, job.Ack(false))
 			leasetest.Eventually(t, "the status is plain again", func() bool {
-				_, status := runSocketCommand(k.Sidecar, "status")
+				_, status := harness.RunSocketCommand(k.Sidecar, "status")
 				return !strings.Contains(status, "failing")
 			})
 		})

@@ -27,8 +27,6 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-const mib = 1 << 20
-
 // longTimeouts are settings with which large writes pass on a busy machine, too.
 var longTimeouts = []string{
 	"FENCERIDER_ARRIVAL_BOUND=60s", "FENCERIDER_WRITE_TIMEOUT=5m", "FENCERIDER_TTL_DEFAULT=300s", "FENCERIDER_LOG_LEVEL=info",
@@ -101,7 +99,7 @@ func TestLargestWritesOfTheServersPassWithinTheChartsMemory(t *testing.T) {
 	for range messages {
 		ch := confirmChannel(t, s)
 		writers.Go(func() {
-			if confirmed, err := publishLarge(s, ch, 16*mib); !confirmed {
+			if confirmed, err := publishLarge(s, ch, 16*harness.MiB); !confirmed {
 				t.Errorf("a message of 16 MiB is not confirmed: %v", err)
 			}
 		})
@@ -153,7 +151,7 @@ func TestClientIsToldWhichLimitItExceeded(t *testing.T) {
 		`^431 .*too_large.*headers`:              "X-Long: " + strings.Repeat("x", 100_000) + "\r\n",
 		`^431 .*too_large.*headers together`:     strings.Repeat("X-Many: "+strings.Repeat("x", 100)+"\r\n", 1000),
 	} {
-		got, err := sendWhole(s, http.MethodPut, "/doc", header, bytes.Repeat([]byte(" "), 30*mib))
+		got, err := sendWhole(s, http.MethodPut, "/doc", header, bytes.Repeat([]byte(" "), 30*harness.MiB))
 		if !regexp.MustCompile(want).MatchString(got) {
 			t.Errorf("the answer is %q (%v), want %s", got, err, want)
 		}
@@ -167,7 +165,7 @@ func TestClientIsToldWhichLimitItExceeded(t *testing.T) {
 		t.Errorf("a connection too many hears %q (%v)", said, err)
 	}
 	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
-	_, _ = publishLarge(s, ch, 17*mib)
+	_, _ = publishLarge(s, ch, 17*harness.MiB)
 	reason := harness.Receive(t, "the connection is closed", closed)
 	if reason == nil || !strings.Contains(reason.Reason, "limit of 16777216 bytes") {
 		t.Errorf("a message that is too large ends the connection with %v", reason)
@@ -180,26 +178,26 @@ func TestWritesThatFindNoMemoryAreRefusedUntilThereIsSome(t *testing.T) {
 	w := worldWithLongTimeouts(t)
 	s := w.StartWithLease("plain", "target", "GOMEMLIMIT=64MiB", "FENCERIDER_WRITE_TIMEOUT=2s")
 	holder := dialChannel(t, s)
-	require.NoError(t, errors.Join(holder.Tx(), holder.Publish("", w.Queue, false, false, amqp091.Publishing{Body: make([]byte, 8*mib)})))
+	require.NoError(t, errors.Join(holder.Tx(), holder.Publish("", w.Queue, false, false, amqp091.Publishing{Body: make([]byte, 8*harness.MiB)})))
 	leasetest.Eventually(t, "the transaction has its memory", func() bool { return !strings.Contains(s.StatusJSON(t), `"write_bytes":0,`) })
 	const refusal = "rate_limited: other writes fill the sidecar's memory budget"
 	ch := confirmChannel(t, s)
 	returns := ch.NotifyReturn(make(chan amqp091.Return, 1))
-	if confirmed, err := publishLarge(s, ch, 4*mib); confirmed || err != nil {
+	if confirmed, err := publishLarge(s, ch, 4*harness.MiB); confirmed || err != nil {
 		t.Fatalf("a message without memory must be refused; it is confirmed: %v (%v)", confirmed, err)
 	}
 	if r := harness.Receive(t, "the message comes back", returns); !strings.Contains(r.ReplyText, refusal) || w.QueueDepth(w.Queue) != 0 {
 		t.Errorf("the refusal is %q, and the queue must be empty", r.ReplyText)
 	}
 	ch = confirmChannel(t, s)
-	document := fmt.Appendf(nil, `{"a":%q}`, strings.Repeat("x", 6*mib))
+	document := fmt.Appendf(nil, `{"a":%q}`, strings.Repeat("x", 6*harness.MiB))
 	leasetest.Eventually(t, "a document is refused", func() bool {
 		got, _ := sendWhole(s, http.MethodPut, "/doc", "", document)
 		return strings.HasPrefix(got, "429") && strings.Contains(got, refusal)
 	})
 	require.NoError(t, holder.TxRollback())
 	leasetest.Eventually(t, "the message is confirmed", func() bool {
-		confirmed, _ := publishLarge(s, ch, 4*mib)
+		confirmed, _ := publishLarge(s, ch, 4*harness.MiB)
 		return confirmed
 	})
 }
@@ -210,11 +208,11 @@ func TestObserveModeRefusesNothingForItsSize(t *testing.T) {
 	s := w.Start("plain", "FENCERIDER_MODE=observe",
 		"FENCERIDER_COUCH_MAX_BODY_BYTES=1024", "FENCERIDER_AMQP_MAX_MESSAGE_BYTES=1024", "FENCERIDER_EFFECT_MAX_BYTES=1024")
 	s.WaitReady()
-	got, err := sendWhole(s, http.MethodPut, "/doc", "", fmt.Appendf(nil, `{"a":%q}`, strings.Repeat("x", mib)))
+	got, err := sendWhole(s, http.MethodPut, "/doc", "", fmt.Appendf(nil, `{"a":%q}`, strings.Repeat("x", harness.MiB)))
 	if !strings.HasPrefix(got, "201") {
 		t.Errorf("a large document is answered %q (%v)", got, err)
 	}
-	if confirmed, err := publishLarge(s, confirmChannel(t, s), mib); !confirmed {
+	if confirmed, err := publishLarge(s, confirmChannel(t, s), harness.MiB); !confirmed {
 		t.Errorf("a large message is not confirmed: %v", err)
 	}
 }
@@ -230,7 +228,7 @@ rabbit: {acks: [{queue: %s, identity: {target_id: "{header.target}"}, acquire: o
 	s := w.Start("plain", asInChart)
 	s.WaitReady()
 	const connections, prefetch = 8, 36
-	bodyOf := func(id string) []byte { return bytes.Repeat([]byte(id), mib/len(id)) }
+	bodyOf := func(id string) []byte { return bytes.Repeat([]byte(id), harness.MiB/len(id)) }
 	jobs := make(chan amqp091.Delivery, connections*prefetch)
 	for range connections {
 		ch := dialChannel(t, s)

@@ -10,34 +10,20 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
-
-// requireOnlyResult waits for the first message in the queue of results, and checks its body.
-func requireOnlyResult(w *harness.World, want string) {
-	w.T.Helper()
-	var bodies []string
-	leasetest.Eventually(w.T, "a result arrives", func() bool {
-		for _, m := range w.DrainQueue() {
-			bodies = append(bodies, string(m.Body))
-		}
-		return len(bodies) > 0
-	})
-	require.Equal(w.T, []string{want}, bodies)
-}
 
 func TestRefusalKeepsAPooledChannelOpenForTheNextAttempt(t *testing.T) {
 	t.Parallel()
-	for cause, fault := range map[string]func(*faultFixture){
-		"lease_lost": func(l *faultFixture) {
+	for cause, fault := range map[string]func(*harness.FaultFixture){
+		"lease_lost": func(l *harness.FaultFixture) {
 			l.World.InvalidateLease(harness.Identity(l.World.T, "x"), leaseclient.StateRevoked)
-			waitForJobStatus(l.Sidecar, "may still be running")
+			harness.WaitForJobStatus(l.Sidecar, "may still be running")
 		},
-		"lease_expired": func(l *faultFixture) { l.store.SetDown(true) },
+		"lease_expired": func(l *harness.FaultFixture) { l.StoreLink.SetDown(true) },
 	} {
 		t.Run(cause, func(t *testing.T) {
 			t.Parallel()
-			l := newFaultFixture(t, 1, "FENCERIDER_LEND_PAUSE=1s", "FENCERIDER_WRITE_TIMEOUT=3s", "FENCERIDER_TTL_DEFAULT=15s")
+			l := harness.NewFaultFixture(t, 1, "FENCERIDER_LEND_PAUSE=1s", "FENCERIDER_WRITE_TIMEOUT=3s", "FENCERIDER_TTL_DEFAULT=15s")
 			pooled, err := l.Worker().Conn.Channel()
 			require.NoError(t, err)
 			send := func(body string) {
@@ -48,13 +34,13 @@ func TestRefusalKeepsAPooledChannelOpenForTheNextAttempt(t *testing.T) {
 
 			fault(l)
 			send("refused")
-			l.store.SetDown(false)
-			require.NoError(t, l.first.Ack(false))
+			l.StoreLink.SetDown(false)
+			require.NoError(t, l.First.Ack(false))
 
-			expectNextJob(l.World, l.jobs, 0)
+			harness.ExpectNextJob(l.World, l.Jobs, 0)
 			send("valid")
 
-			requireOnlyResult(l.World, "valid")
+			harness.RequireOnlyResult(l.World, "valid")
 			assert.InDelta(t, 1, l.Metric(`fencerider_job_reruns_total{cause="`+cause+`"}`), 0)
 		})
 	}
@@ -62,7 +48,7 @@ func TestRefusalKeepsAPooledChannelOpenForTheNextAttempt(t *testing.T) {
 
 func TestRejectedJobIsADroppedResult(t *testing.T) {
 	t.Parallel()
-	l := newFaultFixture(t, 1)
+	l := harness.NewFaultFixture(t, 1)
 	const alerts = `fencerider_alerts_total{kind="lost_result"}`
 	fail := func(d amqp091.Delivery, requeue bool) {
 		answer, err := l.Put("x", `{"names":"no target"}`)
@@ -71,12 +57,12 @@ func TestRejectedJobIsADroppedResult(t *testing.T) {
 		require.NoError(t, d.Reject(requeue))
 	}
 
-	fail(l.first, true)
-	require.NoError(t, expectNextJob(l.World, l.jobs, 0).Ack(false))
-	next := expectNextJob(l.World, l.jobs, 1)
+	fail(l.First, true)
+	require.NoError(t, harness.ExpectNextJob(l.World, l.Jobs, 0).Ack(false))
+	next := harness.ExpectNextJob(l.World, l.Jobs, 1)
 	assert.Zero(t, l.Metric(alerts), "after a requeue and a good run")
 
 	fail(next, false)
-	waitForJobStatus(l.Sidecar, "dropped results (")
+	harness.WaitForJobStatus(l.Sidecar, "dropped results (")
 	assert.InDelta(t, 1, l.Metric(alerts), 0)
 }

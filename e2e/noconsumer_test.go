@@ -34,8 +34,8 @@ func TestWorkerWithoutAConsumerShowsAndIsLeftAloneByDefault(t *testing.T) {
 	s := w.StartWith("guarded", out, []string{"exec", "--", "sh", "-c", idleWorker}, "FENCERIDER_AMQP_URL="+through)
 	s.WaitForOutput(out, "start")
 	w.QueueJobs("x")
-	_, jobs := startConsumer(s, w.Queue+"-jobs", 1)
-	awaitJob(w, jobs)
+	_, jobs := harness.StartConsumer(s, w.Queue+"-jobs", 1)
+	harness.AwaitJob(w, jobs)
 
 	link.Cut()
 	waitWithoutConsumer(s, 3)
@@ -45,13 +45,13 @@ func TestWorkerWithoutAConsumerShowsAndIsLeftAloneByDefault(t *testing.T) {
 	assert.Equal(t, http.StatusOK, s.Probe("/readyz"))
 	assert.Equal(t, "start\n", out.String())
 
-	startConsumer(s, w.Queue+"-jobs", 1)
+	harness.StartConsumer(s, w.Queue+"-jobs", 1)
 	leasetest.Eventually(t, "a consumer ends the count", func() bool { return s.Metric(noConsumerMetric) == 0 })
 }
 
 func TestWorkerThatHasLostItsConsumerIsRestarted(t *testing.T) {
 	t.Parallel()
-	for name, supervise := range queueSupervisors() {
+	for name, supervise := range harness.QueueSupervisors() {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			w, out := harness.NewWorld(t), &harness.Output{}
@@ -61,8 +61,8 @@ func TestWorkerThatHasLostItsConsumerIsRestarted(t *testing.T) {
 			s.WaitReady()
 			s.WaitForOutput(out, "start")
 			w.QueueJobs("x")
-			ch, jobs := startConsumer(s, w.Queue+"-jobs", 1)
-			awaitJob(w, jobs)
+			ch, jobs := harness.StartConsumer(s, w.Queue+"-jobs", 1)
+			harness.AwaitJob(w, jobs)
 
 			before := out.String()
 			require.NoError(t, ch.Close())
@@ -94,19 +94,19 @@ func TestWorkerIsNotRestartedForAMissingConsumer(t *testing.T) {
 	// Each case returns what the worker does again and again.
 	for name, begin := range map[string]func(t *testing.T, s *harness.Sidecar, broker *leasetest.Link) (again func()){
 		"with a consumer of an empty queue": func(_ *testing.T, s *harness.Sidecar, _ *leasetest.Link) func() {
-			startConsumer(s, s.World.Queue+"-jobs", 1)
+			harness.StartConsumer(s, s.World.Queue+"-jobs", 1)
 			return func() {}
 		},
 		"with a job at the worker": func(t *testing.T, s *harness.Sidecar, _ *leasetest.Link) func() {
 			s.World.QueueJobs("x")
-			ch, jobs := startConsumer(s, s.World.Queue+"-jobs", 1)
-			require.NoError(t, ch.Cancel(awaitJob(s.World, jobs).ConsumerTag, false))
+			ch, jobs := harness.StartConsumer(s, s.World.Queue+"-jobs", 1)
+			require.NoError(t, ch.Cancel(harness.AwaitJob(s.World, jobs).ConsumerTag, false))
 			return func() {}
 		},
 		"with a job that needs no lease": func(t *testing.T, s *harness.Sidecar, _ *leasetest.Link) func() {
-			publishJobs(s.World, s.World.Queue, "x")
-			ch, jobs := startConsumer(s, s.World.Queue, 1)
-			require.NoError(t, ch.Cancel(awaitJob(s.World, jobs).ConsumerTag, false))
+			harness.PublishJobs(s.World, s.World.Queue, "x")
+			ch, jobs := harness.StartConsumer(s, s.World.Queue, 1)
+			require.NoError(t, ch.Cancel(harness.AwaitJob(s.World, jobs).ConsumerTag, false))
 			return func() {}
 		},
 		"while it polls on short connections": func(t *testing.T, s *harness.Sidecar, _ *leasetest.Link) func() {
@@ -150,21 +150,21 @@ func TestWorkerThatHasStoppedConsumingIsNotListedAsReady(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs()
-	publisher, k := w.Start("plain"), startJobConsumer(w, "plain")
-	k.receive("order-7", "", "hangs")
+	publisher, k := w.Start("plain"), harness.StartJobConsumer(w, "plain")
+	k.Receive("order-7", "", "hangs")
 
-	k.closeChannel()
+	k.CloseChannel()
 	waitWithoutConsumer(k.Sidecar, 20)
 	waitWithoutConsumer(publisher, 20)
 
-	listed := waitForCommandOutput(publisher, "sidecars", " no consumer, a stale attempt may still be running ", "FENCERIDER_NO_CONSUMER_TIMEOUT")
+	listed := harness.WaitForCommandOutput(publisher, "sidecars", " no consumer, a stale attempt may still be running ", "FENCERIDER_NO_CONSUMER_TIMEOUT")
 	assert.Contains(t, listed, " 0 0 ready ", "a worker that only publishes")
-	assert.Contains(t, waitForPageText(t, k.Sidecar, `class="state warn">no consumer`), "FENCERIDER_NO_CONSUMER_TIMEOUT")
-	waitForPageText(t, publisher, "ready; across all sidecars: 1 other worker without a consumer")
+	assert.Contains(t, harness.WaitForPageText(t, k.Sidecar, `class="state warn">no consumer`), "FENCERIDER_NO_CONSUMER_TIMEOUT")
+	harness.WaitForPageText(t, publisher, "ready; across all sidecars: 1 other worker without a consumer")
 	assert.Equal(t, http.StatusOK, k.Probe("/readyz"))
 
-	startConsumer(k.Sidecar, w.Queue+"-jobs", 1)
+	harness.StartConsumer(k.Sidecar, w.Queue+"-jobs", 1)
 	leasetest.Eventually(t, "a new consumer makes it ready", func() bool {
-		return !strings.Contains(waitForCommandOutput(publisher, "sidecars"), "no consumer")
+		return !strings.Contains(harness.WaitForCommandOutput(publisher, "sidecars"), "no consumer")
 	})
 }

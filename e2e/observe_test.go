@@ -81,7 +81,7 @@ func TestObserveModeLetsDocumentsPassAndSaysWhatItWouldRefuse(t *testing.T) {
 			}
 			want := cmp.Or(x.code, code)
 			before := observed(s, t, "couch")[want]
-			r := sendThrough(s, x.method, x.path, x.body, x.header...)
+			r := harness.SendThrough(s, x.method, x.path, x.body, x.header...)
 			assert.Equal(t, x.status, r.Code, "%s: %s %+v", x.method, x.path, r)
 			if n := observed(s, t, "couch")[want] - before; n != x.judged {
 				t.Errorf("%s %s: judged %v times as %s, want %v: %v", x.method, x.path, n, want, x.judged, observed(s, t, "couch"))

@@ -30,23 +30,23 @@ func TestJobThatOmitsItsLeaseIDBesideAStaleAttemptIsRetried(t *testing.T) {
 	}
 	leaseOf := func(d amqp091.Delivery) string { return d.Headers["x-fencerider-job-lease"].(string) }
 
-	publishJobs(w, w.Queue, "x")
-	ch, jobs := startConsumer(s, w.Queue, 1)
-	stale := awaitJob(w, jobs)
+	harness.PublishJobs(w, w.Queue, "x")
+	ch, jobs := harness.StartConsumer(s, w.Queue, 1)
+	stale := harness.AwaitJob(w, jobs)
 	require.Equal(t, http.StatusCreated, create("first", http.Header{"Fencerider-Lease": {leaseOf(stale)}}))
 	require.NoError(t, ch.Close())
-	_, jobs = startConsumer(s, w.Queue, 1)
-	require.NoError(t, awaitJob(w, jobs).Ack(false))
+	_, jobs = harness.StartConsumer(s, w.Queue, 1)
+	require.NoError(t, harness.AwaitJob(w, jobs).Ack(false))
 
-	publishJobs(w, w.Queue, "x")
-	forgetful := awaitJob(w, jobs)
+	harness.PublishJobs(w, w.Queue, "x")
+	forgetful := harness.AwaitJob(w, jobs)
 	require.Equal(t, http.StatusForbidden, create("rare", http.Header{}))
 	require.NoError(t, forgetful.Ack(false))
 
-	waitForJobStatus(s, "blocked by a stale attempt")
+	harness.WaitForJobStatus(s, "blocked by a stale attempt")
 	_, events := s.DialEvents()
 	fmt.Fprintf(events, "{\"ack\":%q}\n", leaseOf(stale))
-	retry := awaitJob(w, jobs)
+	retry := harness.AwaitJob(w, jobs)
 	require.Equal(t, http.StatusCreated, create("rare", http.Header{}))
 	require.NoError(t, retry.Ack(false))
 

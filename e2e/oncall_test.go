@@ -24,15 +24,15 @@ func startWithDroppedResults(w *harness.World, keys ...string) *harness.Sidecar 
 	w.WithJobs("when: {header.task: tasks.ship}")
 	s := w.Start("plain")
 	s.WaitReady()
-	_, jobs := startConsumer(s, w.Queue+"-jobs", len(keys))
+	_, jobs := harness.StartConsumer(s, w.Queue+"-jobs", len(keys))
 	var last amqp091.Delivery
 	for range keys {
 		require.NoError(w.T, w.Channel.Publish("", w.Queue+"-jobs", false, false, amqp091.Publishing{Headers: amqp091.Table{"task": "tasks.refund"}}))
-		last = awaitJob(w, jobs)
+		last = harness.AwaitJob(w, jobs)
 	}
 
 	for _, key := range keys {
-		require.Equal(w.T, http.StatusForbidden, sendThrough(s, http.MethodPut, "/"+key, `{"target":"`+key+`"}`).Code)
+		require.Equal(w.T, http.StatusForbidden, harness.SendThrough(s, http.MethodPut, "/"+key, `{"target":"`+key+`"}`).Code)
 	}
 	require.NoError(w.T, last.Ack(true))
 	return s
@@ -48,23 +48,23 @@ func TestDroppedResultsAreCountedAndFoundByTheirKeys(t *testing.T) {
 
 	s := startWithDroppedResults(w, orders...)
 
-	waitForCommandOutput(s, "status", ", ready; dropped results: 30", "order-11 ", "and 10 earlier results")
+	harness.WaitForCommandOutput(s, "status", ", ready; dropped results: 30", "order-11 ", "and 10 earlier results")
 	code, text := s.RunCommand("status", "--json")
 	assert.Zero(t, code, "the exit code")
 	assert.Contains(t, text, `"lost_results_total":30`)
-	waitForPageText(t, s, "dropped results: 30</a>")
+	harness.WaitForPageText(t, s, "dropped results: 30</a>")
 
 	neighbour := w.Start("plain")
-	waitForCommandOutput(neighbour, "sidecars", ", dropped results: 30")
-	waitForCommandOutput(neighbour, "why order-30", "dropped results "+processLabel(s), "tasks.refund", "one of 30 jobs", "resend the job", "unless that has already been done")
-	waitForCommandOutput(neighbour, "why order-1", "no earlier lease was found", "Some dropped results may be missing")
+	harness.WaitForCommandOutput(neighbour, "sidecars", ", dropped results: 30")
+	harness.WaitForCommandOutput(neighbour, "why order-30", "dropped results "+harness.ProcessLabel(s), "tasks.refund", "one of 30 jobs", "resend the job", "unless that has already been done")
+	harness.WaitForCommandOutput(neighbour, "why order-1", "no earlier lease was found", "Some dropped results may be missing")
 
 	stranger := w.Start("plain", "FENCERIDER_PRINCIPAL_ID=stranger")
-	assert.NotContains(t, waitForCommandOutput(stranger, "why order-30", "dropped results another owner"), "tasks.refund")
+	assert.NotContains(t, harness.WaitForCommandOutput(stranger, "why order-30", "dropped results another owner"), "tasks.refund")
 
 	elsewhere := w.Start("plain", "FENCERIDER_LEASE_TENANT_ID=elsewhere")
-	assert.NotContains(t, waitForCommandOutput(elsewhere, "sidecars --json", "lost_results"), "order-30")
-	waitForCommandOutput(elsewhere, "why order-30", "found no lease holder, waiting jobs, unfinished writes or earlier leases")
+	assert.NotContains(t, harness.WaitForCommandOutput(elsewhere, "sidecars --json", "lost_results"), "order-30")
+	harness.WaitForCommandOutput(elsewhere, "why order-30", "found no lease holder, waiting jobs, unfinished writes or earlier leases")
 }
 
 func TestStatusOfAnEmptiedStoreSuggestsTheFix(t *testing.T) {
@@ -81,11 +81,11 @@ func TestStatusOfAnEmptiedStoreSuggestsTheFix(t *testing.T) {
 	assert.Equal(t, 3, code)
 	advice := regexp.MustCompile("`fencerider (recover[^`]*)`").FindStringSubmatch(text)
 	require.NotNil(t, advice, text)
-	waitForPageText(t, s, advice[0])
+	harness.WaitForPageText(t, s, advice[0])
 
 	out, err := w.Command(nil, strings.Fields(advice[1])...).CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	assert.NotContains(t, waitForCommandOutput(s, "status", ", ready"), advice[0])
+	assert.NotContains(t, harness.WaitForCommandOutput(s, "status", ", ready"), advice[0])
 }
 
 func TestStatusShowsASlowStore(t *testing.T) {
@@ -108,8 +108,8 @@ func TestStatusShowsASlowStore(t *testing.T) {
 	}
 	require.NoError(t, json.NewDecoder(strings.NewReader(text)).Decode(&status))
 	require.GreaterOrEqual(t, status.Calls["lease_store"].SlowestMS, float64(delay.Milliseconds()))
-	waitForCommandOutput(s, "status", "calls in the last minute", "couchdb mean", "lease_store mean", "rabbitmq mean", "registry mean")
-	waitForPageText(t, s, "Server latency in the last minute")
+	harness.WaitForCommandOutput(s, "status", "calls in the last minute", "couchdb mean", "lease_store mean", "rabbitmq mean", "registry mean")
+	harness.WaitForPageText(t, s, "Server latency in the last minute")
 }
 
 func TestLoadingStoreOnlyRequiresWaiting(t *testing.T) {
@@ -136,5 +136,5 @@ func TestLoadingStoreOnlyRequiresWaiting(t *testing.T) {
 	own.Cmd = exec.Command(leasetest.Service(t, "FENCERIDER_TEST_VALKEY_SERVER"), slowly...)
 	require.NoError(t, own.Cmd.Start())
 
-	waitForCommandOutput(s, "status", wait)
+	harness.WaitForCommandOutput(s, "status", wait)
 }

@@ -16,44 +16,44 @@ import (
 
 func TestLateResultDoesNotReplaceANewerOne(t *testing.T) {
 	t.Parallel()
-	p := newPipeline(t)
-	c, replica := p.startStoringWorker(), p.startStoringWorker()
-	old, later := p.twoScans("ordered", "late", "alone", "turn", "edited")
-	ofOtherLock := p.scan("b", "other", "turn")["turn"]
+	p := harness.NewPipeline(t)
+	c, replica := p.StartStoringWorker(), p.StartStoringWorker()
+	old, later := p.TwoScans("ordered", "late", "alone", "turn", "edited")
+	ofOtherLock := p.Scan("b", "other", "turn")["turn"]
 
-	assert.Equal(t, "stored, stored, stored", c.store(old["ordered"], later["ordered"], later["ordered"]))
+	assert.Equal(t, "stored, stored, stored", c.StoreResults(old["ordered"], later["ordered"], later["ordered"]))
 
-	assert.Equal(t, "stored", c.store(later["late"]))
-	assert.Equal(t, "superseded", replica.store(old["late"]))
-	assert.Equal(t, "new", p.value("late"))
-	origins := p.stampOf("late").Origins.All()
+	assert.Equal(t, "stored", c.StoreResults(later["late"]))
+	assert.Equal(t, "superseded", replica.StoreResults(old["late"]))
+	assert.Equal(t, "new", p.Value("late"))
+	origins := p.StampOf("late").Origins.All()
 	require.Len(t, origins, 1)
 	assert.Equal(t, later["late"].Headers[fence.HeaderLeaseID], origins[0].LeaseID)
 
-	assert.Equal(t, "stored", c.store(old["alone"]), "only a document with a later result refuses")
+	assert.Equal(t, "stored", c.StoreResults(old["alone"]), "only a document with a later result refuses")
 
-	assert.Equal(t, "stored, stored, superseded", c.store(later["turn"], ofOtherLock, old["turn"]))
-	assert.Equal(t, "other", p.value("turn"))
+	assert.Equal(t, "stored, stored, superseded", c.StoreResults(later["turn"], ofOtherLock, old["turn"]))
+	assert.Equal(t, "other", p.Value("turn"))
 
 	unstamped := amqp091.Publishing{Body: old["edited"].Body}
-	assert.Equal(t, "stored, stored", c.store(later["edited"], unstamped))
-	assert.Equal(t, "stored", replica.write([]byte(`{"_id":"edited","key":"edited","value":"without a job"}`)))
-	assert.Equal(t, "superseded", c.store(old["edited"]))
-	assert.Equal(t, "without a job", p.value("edited"))
+	assert.Equal(t, "stored, stored", c.StoreResults(later["edited"], unstamped))
+	assert.Equal(t, "stored", replica.WriteDocument([]byte(`{"_id":"edited","key":"edited","value":"without a job"}`)))
+	assert.Equal(t, "superseded", c.StoreResults(old["edited"]))
+	assert.Equal(t, "without a job", p.Value("edited"))
 
-	for _, worker := range []*consumer{c, replica} {
+	for _, worker := range []*harness.PipelineWorker{c, replica} {
 		require.NoError(t, worker.Channel.Close())
-		assert.Zero(t, p.QueueDepth(worker.queue), "every job is done")
-		assert.NotContains(t, worker.sidecar.Logs(), `"alert"`)
+		assert.Zero(t, p.QueueDepth(worker.JobQueue), "every job is done")
+		assert.NotContains(t, worker.Sidecar.Logs(), `"alert"`)
 	}
 }
 
 func TestCopyOfAResultKeepsItsOrigin(t *testing.T) {
 	t.Parallel()
-	p := newPipeline(t)
-	c := p.startStoringWorker()
+	p := harness.NewPipeline(t)
+	c := p.StartStoringWorker()
 	copies := map[string]func(amqp091.Delivery) amqp091.Publishing{
-		"whole": unchanged,
+		"whole": harness.Unchanged,
 		"bare":  func(job amqp091.Delivery) amqp091.Publishing { return amqp091.Publishing{Body: job.Body} },
 		"new-id": func(job amqp091.Delivery) amqp091.Publishing {
 			return amqp091.Publishing{MessageId: job.MessageId + "-retry", Body: job.Body}
@@ -63,108 +63,99 @@ func TestCopyOfAResultKeepsItsOrigin(t *testing.T) {
 
 	for name, copyOf := range copies {
 		retry := func(m amqp091.Publishing) amqp091.Publishing {
-			job := c.take(m)
-			m = c.send(copyOf(job))
+			job := c.Take(m)
+			m = c.SendMessage(copyOf(job))
 			require.NoError(t, job.Ack(false))
 			return m
 		}
-		old, later := p.twoScans(name)
+		old, later := p.TwoScans(name)
 		// The copy of the newer result gets the lower token of the storing worker.
 		laterCopy, oldCopy := retry(later[name]), retry(retry(old[name]))
 
-		assert.Equal(t, "stored, stored, superseded", c.store(oldCopy, laterCopy, oldCopy), name)
-		assert.Equal(t, "new", p.value(name), name)
+		assert.Equal(t, "stored, stored, superseded", c.StoreResults(oldCopy, laterCopy, oldCopy), name)
+		assert.Equal(t, "new", p.Value(name), name)
 	}
 
-	job := c.take(p.scan("a", "any", "event")["event"])
+	job := c.Take(p.Scan("a", "any", "event")["event"])
 	job.Headers[fence.HeaderOrigin] = "copied from the job"
-	event := c.send(amqp091.Publishing{Headers: job.Headers, Body: []byte(`{"key":"event"}`)})
+	event := c.SendMessage(amqp091.Publishing{Headers: job.Headers, Body: []byte(`{"key":"event"}`)})
 	assert.NotContains(t, event.Headers, fence.HeaderOrigin, "an event is a new result")
-}
-
-// forward sends a job's body to another queue, under a new id.
-func (c *consumer) forward(m amqp091.Publishing) amqp091.Publishing {
-	c.T.Helper()
-	job := c.take(m)
-	m = c.send(amqp091.Publishing{MessageId: leaseclient.NewID("event"), Body: job.Body})
-	require.NoError(c.T, job.Ack(false))
-	return m
 }
 
 func TestForwardedResultsKeepTheirOrder(t *testing.T) {
 	t.Parallel()
-	p := newPipeline(t)
-	storer := p.startStoringWorker()
-	indexer := p.consume(p.startWith(strings.Replace(storerPolicy, "storer", "indexer", 1)), "-results")
-	ofA, ofB := p.scan("a", "old", "event", "retry"), p.scan("b", "new", "event", "retry")
+	p := harness.NewPipeline(t)
+	storer := p.StartStoringWorker()
+	indexer := p.Consume(p.StartSidecar(strings.Replace(harness.StorerPolicy, "storer", "indexer", 1)), "-results")
+	ofA, ofB := p.Scan("a", "old", "event", "retry"), p.Scan("b", "new", "event", "retry")
 
-	first, second := storer.forward(ofA["event"]), storer.forward(ofB["event"])
-	assert.Equal(t, "stored, superseded", indexer.store(second, first), "the events of two senders")
-	assert.Equal(t, "superseded", indexer.store(indexer.forward(first)), "the indexer's delayed retry")
-	assert.Equal(t, "new", p.value("event"))
+	first, second := storer.Forward(ofA["event"]), storer.Forward(ofB["event"])
+	assert.Equal(t, "stored, superseded", indexer.StoreResults(second, first), "the events of two senders")
+	assert.Equal(t, "superseded", indexer.StoreResults(indexer.Forward(first)), "the indexer's delayed retry")
+	assert.Equal(t, "new", p.Value("event"))
 
-	first, second = storer.forward(ofA["retry"]), storer.forward(ofB["retry"])
-	assert.Equal(t, "stored, stored", storer.store(second, first), "delayed retries have no order of their own")
+	first, second = storer.Forward(ofA["retry"]), storer.Forward(ofB["retry"])
+	assert.Equal(t, "stored, stored", storer.StoreResults(second, first), "delayed retries have no order of their own")
 
-	old, later := p.twoScans("swapped")
-	first, second = storer.forward(later["swapped"]), storer.forward(old["swapped"])
-	assert.Equal(t, "stored, stored, stored, superseded", indexer.store(second, first, first, second), "one sender's order comes first")
-	assert.Equal(t, "new", p.value("swapped"))
+	old, later := p.TwoScans("swapped")
+	first, second = storer.Forward(later["swapped"]), storer.Forward(old["swapped"])
+	assert.Equal(t, "stored, stored, stored, superseded", indexer.StoreResults(second, first, first, second), "one sender's order comes first")
+	assert.Equal(t, "new", p.Value("swapped"))
 }
 
 func TestNewResultWithTheBodyOfAJobIsNoRetry(t *testing.T) {
 	t.Parallel()
-	p := &pipeline{World: harness.NewWorld(t)}
-	both := p.startWith(`version: 2
+	p := &harness.Pipeline{World: harness.NewWorld(t)}
+	both := p.StartSidecar(`version: 2
 rabbit:
   acks: [{queue: "*-scans", key: host}, {queue: "*-results", key: _id}]
   rules: [{exchange: "", key: host}]
 couch: {rules: [{database: "*", key: _id, origin: ordered}]}`)
-	scanner, storer := p.consume(both, "-scans"), p.consume(both, "-results")
+	scanner, storer := p.Consume(both, "-scans"), p.Consume(both, "-results")
 	run := func(body, result string) amqp091.Publishing {
-		job := scanner.take(amqp091.Publishing{Body: []byte(body)})
-		m := scanner.send(amqp091.Publishing{MessageId: leaseclient.NewID("result"), Body: []byte(result)})
+		job := scanner.Take(amqp091.Publishing{Body: []byte(body)})
+		m := scanner.SendMessage(amqp091.Publishing{MessageId: leaseclient.NewID("result"), Body: []byte(result)})
 		require.NoError(t, job.Ack(false))
 		return m
 	}
 
 	for _, value := range []string{"up", "down", "up"} {
 		result := run(`{"host":"a"}`, `{"_id":"state","host":"a","value":"`+value+`"}`)
-		assert.Equal(t, "stored", storer.store(result))
+		assert.Equal(t, "stored", storer.StoreResults(result))
 	}
-	assert.Equal(t, "up", p.value("state"), "a later run repeats an earlier result")
+	assert.Equal(t, "up", p.Value("state"), "a later run repeats an earlier result")
 
 	forward := func(value string) amqp091.Publishing {
 		body := `{"_id":"forwarded","host":"a","value":"` + value + `"}`
 		return run(body, body)
 	}
 	old, later := forward("old"), forward("new")
-	assert.Equal(t, "stored, superseded", storer.store(later, old), "a job without an origin is forwarded")
+	assert.Equal(t, "stored, superseded", storer.StoreResults(later, old), "a job without an origin is forwarded")
 }
 
 func TestDeletionKeepsTheOrderOfResults(t *testing.T) {
 	t.Parallel()
-	p := newPipeline(t)
-	c, replica := p.startStoringWorker(), p.startStoringWorker()
-	old, later := p.twoScans("deleted", "kept", "missed")
-	remove := func(c *consumer, id string, m amqp091.Publishing) string {
-		return c.duringJob(m, func() string { return c.outcome(http.MethodDelete, "/"+id+"?rev="+c.revision(id), "") })
+	p := harness.NewPipeline(t)
+	c, replica := p.StartStoringWorker(), p.StartStoringWorker()
+	old, later := p.TwoScans("deleted", "kept", "missed")
+	remove := func(c *harness.PipelineWorker, id string, m amqp091.Publishing) string {
+		return c.DuringJob(m, func() string { return c.Outcome(http.MethodDelete, "/"+id+"?rev="+c.Revision(id), "") })
 	}
 
-	c.store(old["deleted"])
+	c.StoreResults(old["deleted"])
 	assert.Equal(t, "stored", remove(c, "deleted", later["deleted"]))
-	assert.Equal(t, "superseded", c.store(old["deleted"]))
-	assert.Empty(t, p.value("deleted"))
-	assert.Equal(t, "stored", c.store(later["deleted"]))
+	assert.Equal(t, "superseded", c.StoreResults(old["deleted"]))
+	assert.Empty(t, p.Value("deleted"))
+	assert.Equal(t, "stored", c.StoreResults(later["deleted"]))
 
-	c.store(later["kept"])
+	c.StoreResults(later["kept"])
 	assert.Equal(t, "superseded", remove(c, "kept", old["kept"]))
-	assert.Equal(t, "new", p.value("kept"))
+	assert.Equal(t, "new", p.Value("kept"))
 
-	require.Empty(t, c.revision("missed"), "the worker sees that the document is missing")
-	replica.store(later["missed"])
+	require.Empty(t, c.Revision("missed"), "the worker sees that the document is missing")
+	replica.StoreResults(later["missed"])
 	remove(replica, "missed", later["missed"])
-	create := func() string { return c.outcome(http.MethodPost, "", string(old["missed"].Body)) }
-	assert.Equal(t, "superseded", c.duringJob(old["missed"], create))
-	assert.Empty(t, p.value("missed"))
+	create := func() string { return c.Outcome(http.MethodPost, "", string(old["missed"].Body)) }
+	assert.Equal(t, "superseded", c.DuringJob(old["missed"], create))
+	assert.Empty(t, p.Value("missed"))
 }

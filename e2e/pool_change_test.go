@@ -28,7 +28,7 @@ func TestPoolReplacesALeaseWithoutARefusal(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	// A write has a quarter of this time to end under the old lease.
-	s := startWithPool(w, "FENCERIDER_JOB_TIMEOUT=16s", "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_TTL_DEFAULT=30s")
+	s := harness.StartWithPool(w, "FENCERIDER_JOB_TIMEOUT=16s", "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_TTL_DEFAULT=30s")
 	group := harness.NewGroup(t)
 	writing, stop := context.WithCancel(group.Ctx)
 	defer stop()
@@ -60,7 +60,7 @@ func TestPoolReplacesALeaseWithoutARefusal(t *testing.T) {
 func TestTransactionKeepsItsPoolLease(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := startWithPool(w, "FENCERIDER_LEND_IDLE=100ms", "FENCERIDER_TTL_DEFAULT=5m")
+	s := harness.StartWithPool(w, "FENCERIDER_LEND_IDLE=100ms", "FENCERIDER_TTL_DEFAULT=5m")
 	ch, err := s.Worker().Conn.Channel()
 	require.NoError(t, err)
 	require.NoError(t, ch.Tx())
@@ -70,23 +70,23 @@ func TestTransactionKeepsItsPoolLease(t *testing.T) {
 	}
 	for i, end := range []func() error{ch.TxCommit, ch.TxRollback, ch.TxCommit} {
 		send("one")
-		leasetest.Eventually(t, "the transaction has its lease", func() bool { return stateOf(w, "message") == leaseclient.StateActive })
+		leasetest.Eventually(t, "the transaction has its lease", func() bool { return harness.LeaseState(w, "message") == leaseclient.StateActive })
 		// A lease without a transaction is released meanwhile, although it was used later.
 		s.MustPut(fmt.Sprint("aside-", i), `{"target":"x"}`)
-		leasetest.Eventually(t, "the other lease is given back", func() bool { return stateOf(w, "x") == "" })
-		if got := stateOf(w, "message"); got != leaseclient.StateActive {
+		leasetest.Eventually(t, "the other lease is given back", func() bool { return harness.LeaseState(w, "x") == "" })
+		if got := harness.LeaseState(w, "message"); got != leaseclient.StateActive {
 			t.Errorf("in the transaction its lease is %q", got)
 		}
 		send("two")
 		require.NoError(t, end())
-		leasetest.Eventually(t, "the lease is given back", func() bool { return stateOf(w, "message") == "" })
+		leasetest.Eventually(t, "the lease is given back", func() bool { return harness.LeaseState(w, "message") == "" })
 	}
 	ms := w.DrainQueue()
 	assert.Len(t, ms, 4, harness.Bodies(ms))
 	// When a worker closes its channel in the middle of a transaction, the lease is released, too.
 	send("three")
 	_ = ch.Close()
-	leasetest.Eventually(t, "the lease is given back", func() bool { return stateOf(w, "message") == "" })
+	leasetest.Eventually(t, "the lease is given back", func() bool { return harness.LeaseState(w, "message") == "" })
 	s.Stop()
 }
 
@@ -95,7 +95,7 @@ func TestTransactionKeepsItsPoolLease(t *testing.T) {
 func TestPoolLeaseThatEndsUnderAWrite(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := startWithPool(w, "FENCERIDER_LEND_IDLE=1m")
+	s := harness.StartWithPool(w, "FENCERIDER_LEND_IDLE=1m")
 	s.MustPut("one", `{"target":"x"}`)
 	events := s.Events()
 	s.ArmFailpoint("couch.before-begin")
@@ -125,11 +125,11 @@ func TestLostResponseToAPoolAcquisition(t *testing.T) {
 	w := harness.NewWorld(t)
 	l, via := harness.Link(t, w.Valkey)
 	// Nobody renews the lease of the lost answer, so its TTL must last until the write is repeated.
-	s := startWithPool(w, "FENCERIDER_VALKEY_URL="+via, "FENCERIDER_TTL_DEFAULT=5m", "FENCERIDER_LEND_IDLE=100ms")
+	s := harness.StartWithPool(w, "FENCERIDER_VALKEY_URL="+via, "FENCERIDER_TTL_DEFAULT=5m", "FENCERIDER_LEND_IDLE=100ms")
 	// After this write the lease store knows the script and the target, so the next lease takes one
 	// request.
 	s.MustPut("zero", `{"target":"x"}`)
-	leasetest.Eventually(t, "it is given back", func() bool { return stateOf(w, "x") == "" })
+	leasetest.Eventually(t, "it is given back", func() bool { return harness.LeaseState(w, "x") == "" })
 	// From here on only acquisitions contain this text.
 	l.DropRepliesTo("execution_")
 	r, err := s.Put("one", `{"target":"x"}`)
@@ -183,7 +183,7 @@ func TestSidecarsThatNeedTheSameLeasesInAnotherOrder(t *testing.T) {
 			g := harness.NewGroup(t)
 			ready := make(chan struct{})
 			for i, order := range [][]string{{"x", "y"}, {"y", "x"}} {
-				s := startWithPool(w, "FENCERIDER_LEND_IDLE=1s", "FENCERIDER_LEND_WAIT=10s")
+				s := harness.StartWithPool(w, "FENCERIDER_LEND_IDLE=1s", "FENCERIDER_LEND_WAIT=10s")
 				defer s.Stop()
 				k := s.Worker()
 				g.Go(func() {
@@ -192,7 +192,7 @@ func TestSidecarsThatNeedTheSameLeasesInAnotherOrder(t *testing.T) {
 						// Each sidecar already holds the first lease that it needs.
 						s.MustPut(fmt.Sprint("first-", i, n), `{"target":"`+order[0]+`"}`)
 						if how == "documents" {
-							r := sendThrough(s, http.MethodPost, "/_bulk_docs", fmt.Sprintf(`{"docs":[{"_id":"%d-%d-0","target":%q},{"_id":"%d-%d-1","target":%q}]}`, i, n, order[0], i, n, order[1]))
+							r := harness.SendThrough(s, http.MethodPost, "/_bulk_docs", fmt.Sprintf(`{"docs":[{"_id":"%d-%d-0","target":%q},{"_id":"%d-%d-1","target":%q}]}`, i, n, order[0], i, n, order[1]))
 							if strings.Count(r.Body, `"ok":true`) != 2 {
 								t.Errorf("round %d: %+v", n, r)
 							}
@@ -235,8 +235,8 @@ func TestLastWritesOfALeaseUnawareWorker(t *testing.T) {
 	if n := s.WaitExitCode(); n != 0 || !strings.Contains(out.String(), "write 201") {
 		t.Errorf("status %d\n%s", n, out)
 	}
-	if w.DocumentToken("last") != 1 || stateOf(w, "x") != "" {
-		t.Errorf("token %d, and the lease is %q", w.DocumentToken("last"), stateOf(w, "x"))
+	if w.DocumentToken("last") != 1 || harness.LeaseState(w, "x") != "" {
+		t.Errorf("token %d, and the lease is %q", w.DocumentToken("last"), harness.LeaseState(w, "x"))
 	}
 }
 
@@ -245,7 +245,7 @@ func TestLastWritesOfALeaseUnawareWorker(t *testing.T) {
 func TestShutdownDoesNotWaitForAnotherHolder(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := startWithPool(w, "FENCERIDER_LEND_WAIT=20s", "FENCERIDER_WRITE_TIMEOUT=30s")
+	s := harness.StartWithPool(w, "FENCERIDER_LEND_WAIT=20s", "FENCERIDER_WRITE_TIMEOUT=30s")
 	other := w.StartWithLease("guarded", "x")
 	done := make(chan harness.Response, 1)
 	go func() {
@@ -280,7 +280,7 @@ func TestPoolAcquiresManyLeasesAtOnce(t *testing.T) {
 	w.WithPolicy("pool-many.yaml")
 	// The lease store has more time to answer than a busy machine needs for all of them.
 	const patient = "FENCERIDER_ARRIVAL_BOUND=20s"
-	s := startWithPool(w, "FENCERIDER_API_CONCURRENCY=4", patient)
+	s := harness.StartWithPool(w, "FENCERIDER_API_CONCURRENCY=4", patient)
 	other := w.StartWithLease("guarded", "held", patient)
 	var group sync.WaitGroup
 	for i := range 40 {
@@ -311,16 +311,16 @@ func TestJobsContinueWhenTheirLeaseChanges(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithPolicy("delivery.yaml")
-	publishJobs(w, w.Queue, strings.Split(strings.Repeat("x,", 29)+"x", ",")...)
+	harness.PublishJobs(w, w.Queue, strings.Split(strings.Repeat("x,", 29)+"x", ",")...)
 	// Each job must end within this time, on a busy machine, too. All jobs together take at least 9 s.
 	s := w.Start("guarded", "FENCERIDER_JOB_TIMEOUT=8s", "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_TTL_DEFAULT=30s")
 	s.WaitReady()
-	ch, jobs := startConsumer(s, w.Queue, 2)
+	ch, jobs := harness.StartConsumer(s, w.Queue, 2)
 	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
 	for n := range 30 {
 		select {
 		case d := <-jobs:
-			if r, err := incrementCounter(s, decodeJob(t, d), 300*time.Millisecond); err != nil || r.Code != http.StatusCreated || d.Redelivered {
+			if r, err := harness.IncrementCounter(s, harness.DecodeJob(t, d), 300*time.Millisecond); err != nil || r.Code != http.StatusCreated || d.Redelivered {
 				t.Errorf("job %d, redelivered %v: %v %+v", n, d.Redelivered, err, r)
 			}
 			require.NoError(t, d.Ack(false))

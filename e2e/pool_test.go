@@ -11,7 +11,6 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
@@ -22,36 +21,14 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// stateOf returns the state of a target's lease in the lease store. It is empty when there is no lease.
-func stateOf(w *harness.World, name string) leaseclient.State {
-	w.T.Helper()
-	in, err := w.Store.Inspect(w.T.Context(), leaseclient.InspectRequest{Identity: harness.Identity(w.T, name), Deadline: time.Now().Add(5 * time.Second)})
-	if leaseclient.CodeOf(err) == leaseclient.CodeNotFound {
-		return ""
-	}
-	require.NoError(w.T, err)
-	return in.Lease.State
-}
-
-// startWithPool starts a sidecar whose lease pool acquires the leases that its workers' writes need.
-func startWithPool(w *harness.World, more ...string) *harness.Sidecar {
-	w.T.Helper()
-	if w.Policy == "" {
-		w.WithPolicy("pool.yaml")
-	}
-	s := w.Start("guarded", more...)
-	s.WaitReady()
-	return s
-}
-
 func TestWriteOfALeaseUnawareWorker(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	// The test must see the lease before its idle time ends, on a busy machine, too.
-	a := startWithPool(w, "FENCERIDER_LEND_IDLE=6s", "FENCERIDER_TTL_DEFAULT=5m")
+	a := harness.StartWithPool(w, "FENCERIDER_LEND_IDLE=6s", "FENCERIDER_TTL_DEFAULT=5m")
 
 	a.MustPut("one", `{"target":"x"}`)
-	if s := stateOf(w, "x"); w.DocumentToken("one") != 1 || s != leaseclient.StateActive {
+	if s := harness.LeaseState(w, "x"); w.DocumentToken("one") != 1 || s != leaseclient.StateActive {
 		t.Errorf("written under token %d, and the lease is %q", w.DocumentToken("one"), s)
 	}
 
@@ -64,17 +41,17 @@ func TestWriteOfALeaseUnawareWorker(t *testing.T) {
 	if r, err := a.Put("own:1", `{"target":"y"}`); assert.NoError(t, err) {
 		assert.Equal(t, http.StatusForbidden, r.Code, "%+v", r)
 		assert.Equal(t, "lease_lost", r.Header.Get("Fencerider-Code"), "%+v", r)
-		assert.Empty(t, stateOf(w, "y"), "%+v", r)
+		assert.Empty(t, harness.LeaseState(w, "y"), "%+v", r)
 	}
 
 	// Idle leases are released long before they expire.
-	leasetest.Eventually(t, "the leases are given back", func() bool { return stateOf(w, "x") == "" && stateOf(w, "message") == "" })
+	leasetest.Eventually(t, "the leases are given back", func() bool { return harness.LeaseState(w, "x") == "" && harness.LeaseState(w, "message") == "" })
 	a.MustPut("two", `{"target":"x"}`)
 	if w.DocumentToken("two") != 2 {
 		t.Errorf("written under token %d", w.DocumentToken("two"))
 	}
 
-	if a.Stop(); stateOf(w, "x") != "" {
+	if a.Stop(); harness.LeaseState(w, "x") != "" {
 		t.Error("the end of the sidecar did not give it back")
 	}
 }
@@ -83,7 +60,7 @@ func TestLeaseThatSomebodyElseHoldsIsWaitedFor(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	// The wait also bounds the acquisition of a free lease, which can take seconds on a busy machine.
-	a, b := startWithPool(w, "FENCERIDER_LEND_WAIT=5s", "FENCERIDER_TTL_DEFAULT=30s"), startWithPool(w, "FENCERIDER_LEND_WAIT=20s")
+	a, b := harness.StartWithPool(w, "FENCERIDER_LEND_WAIT=5s", "FENCERIDER_TTL_DEFAULT=30s"), harness.StartWithPool(w, "FENCERIDER_LEND_WAIT=20s")
 	other := w.Start("guarded")
 	other.WaitReady()
 	id := other.MustAcquire(`{"target_id":"x","ttl_ms":300000}`)
@@ -99,7 +76,7 @@ func TestLeaseThatSomebodyElseHoldsIsWaitedFor(t *testing.T) {
 
 	// The request has three documents, and somebody else holds the lease of one. The other two are
 	// written.
-	bulk := sendThrough(a, http.MethodPost, "/_bulk_docs", `{"docs":[{"_id":"b1","target":"y"},{"_id":"b2","target":"x"},{"_id":"b3","target":"z"}]}`)
+	bulk := harness.SendThrough(a, http.MethodPost, "/_bulk_docs", `{"docs":[{"_id":"b1","target":"y"},{"_id":"b2","target":"x"},{"_id":"b3","target":"z"}]}`)
 	assert.Equal(t, http.StatusCreated, bulk.Code, "%+v", bulk)
 	assert.Equal(t, 2, strings.Count(bulk.Body, `"ok":true`), "%+v", bulk)
 	assert.Contains(t, bulk.Body, "lease_conflict", "%+v", bulk)
@@ -124,7 +101,7 @@ func TestOperatorInvalidationAppliesToSidecarManagedLeases(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	// The late write must arrive within the pause, on a busy machine, too.
-	a := startWithPool(w, "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_LEND_PAUSE=6s", "FENCERIDER_TTL_DEFAULT=30s")
+	a := harness.StartWithPool(w, "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_LEND_PAUSE=6s", "FENCERIDER_TTL_DEFAULT=30s")
 	a.MustPut("one", `{"target":"x"}`)
 
 	for _, to := range []leaseclient.State{leaseclient.StateRevoked, leaseclient.StateReleased} {
@@ -149,7 +126,7 @@ func TestOperatorInvalidationAppliesToSidecarManagedLeases(t *testing.T) {
 	require.Equal(t, http.StatusOK, r.Code, "%+v", r)
 	if r, err := a.Put("new", `{"target":"new"}`); assert.NoError(t, err) {
 		assert.Equal(t, http.StatusServiceUnavailable, r.Code, "%+v", r)
-		assert.Empty(t, stateOf(w, "new"), "%+v", r)
+		assert.Empty(t, harness.LeaseState(w, "new"), "%+v", r)
 	}
 	a.MustPut("old", `{"target":"x"}`)
 	a.Stop()
@@ -165,7 +142,7 @@ func TestPoolsOfTwoSidecarsTakeTurns(t *testing.T) {
 	acknowledged := map[string]bool{}
 
 	for _, name := range []string{"a", "b"} {
-		s := startWithPool(w, "FENCERIDER_LEND_IDLE=100ms", "FENCERIDER_JOB_TIMEOUT=1s", "FENCERIDER_LEND_WAIT=20s")
+		s := harness.StartWithPool(w, "FENCERIDER_LEND_IDLE=100ms", "FENCERIDER_JOB_TIMEOUT=1s", "FENCERIDER_LEND_WAIT=20s")
 		defer s.Stop()
 		for worker := range 3 {
 			group.Go(func() {
@@ -276,7 +253,7 @@ func TestPoolLeaseIsReleasedAfterACrash(t *testing.T) {
 	w := harness.NewWorld(t)
 	// The leases outlive the restart, so the next sidecar finds both of them active.
 	same := []string{"FENCERIDER_STATE_FILE=" + filepath.Join(t.TempDir(), "state"), "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_TTL_DEFAULT=1m"}
-	a := startWithPool(w, same...)
+	a := harness.StartWithPool(w, same...)
 
 	kept := a.MustAcquire(`{"target_id":"kept","ttl_ms":60000}`)
 	a.MustPut("one", `{"target":"x"}`)
@@ -289,7 +266,7 @@ func TestPoolLeaseIsReleasedAfterACrash(t *testing.T) {
 
 	a.Signal(syscall.SIGKILL)
 	<-a.Exited
-	b := startWithPool(w, same...)
+	b := harness.StartWithPool(w, same...)
 
 	leasetest.Eventually(t, "the lease that a worker acquired is taken up", func() bool { return strings.Contains(b.StatusJSON(t), kept) })
 	// Other sidecars need not wait until the lease expires.

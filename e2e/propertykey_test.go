@@ -32,12 +32,12 @@ func TestJobWithItsKeyInAPropertyWritesAndRetries(t *testing.T) {
 	for property, job := range jobsWithAKeyInAProperty {
 		t.Run(property, func(t *testing.T) {
 			t.Parallel()
-			s := startWithPolicy(t, keyInAProperty)
+			s := harness.StartWithPolicy(t, keyInAProperty)
 			w := s.World
-			_, jobs := startConsumer(s, w.Queue, 2)
+			_, jobs := harness.StartConsumer(s, w.Queue, 2)
 			job.Body = []byte(`{"attempt":1}`)
 			require.NoError(t, w.Channel.Publish("", w.Queue, false, false, job))
-			awaitJob(w, jobs)
+			harness.AwaitJob(w, jobs)
 
 			assert.True(t, advisedDocument("own", "", `{"t":"x"}`)(s, ""), "a write of the job's key arrives")
 			assert.False(t, advisedDocument("foreign", "", `{"t":"other"}`)(s, ""), "a write of another key arrives")
@@ -46,7 +46,7 @@ func TestJobWithItsKeyInAPropertyWritesAndRetries(t *testing.T) {
 			retry, err := s.Worker().Channel.PublishWithDeferredConfirm("", w.Queue, false, false, job)
 			require.NoError(t, err)
 			require.True(t, retry.Wait(), "the retry needs no rule")
-			waitForJobStatus(s, "an earlier job for key x")
+			harness.WaitForJobStatus(s, "an earlier job for key x")
 		})
 	}
 }
@@ -56,8 +56,8 @@ func TestObserveModeFindsAKeyInAProperty(t *testing.T) {
 	for property, job := range jobsWithAKeyInAProperty {
 		t.Run(property, func(t *testing.T) {
 			t.Parallel()
-			s := startWithPolicy(t, keyInAProperty, "FENCERIDER_MODE=observe")
-			_, jobs := startConsumer(s, s.World.Queue, 1)
+			s := harness.StartWithPolicy(t, keyInAProperty, "FENCERIDER_MODE=observe")
+			_, jobs := harness.StartConsumer(s, s.World.Queue, 1)
 			require.NoError(t, s.World.Channel.Publish("", s.World.Queue, false, false, job))
 			harness.Receive(t, "a job", jobs)
 

@@ -54,7 +54,7 @@ func TestQuarantinedMessagesAreListedDeliveredAndDropped(t *testing.T) {
 		}
 	}
 	first, second := rows[0]["commit_id"].(string), rows[1]["commit_id"].(string)
-	waitForCommandOutput(b, "why target", "its exchange does not exist", "fencerider quarantine retry "+first+" "+second)
+	harness.WaitForCommandOutput(b, "why target", "its exchange does not exist", "fencerider quarantine retry "+first+" "+second)
 	file := filepath.Join(t.TempDir(), "audit.jsonl")
 	env := []string{"FENCERIDER_AUDIT_FILE=" + file}
 
@@ -91,7 +91,7 @@ func TestQuarantinedMessagesAreListedDeliveredAndDropped(t *testing.T) {
 	ms = w.DrainQueue()
 	assert.Empty(t, ms, harness.Bodies(ms))
 	var codes []any
-	for _, e := range auditRecords(t, file, "target_lease_quarantine") {
+	for _, e := range harness.AuditRecords(t, file, "target_lease_quarantine") {
 		codes = append(codes, e["code"])
 	}
 	if len(codes) != 2 || codes[0] != "quarantine_retried" || codes[1] != "quarantine_dropped" {

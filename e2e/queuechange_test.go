@@ -28,7 +28,7 @@ func startWithWaitingJobs(t *testing.T, w *harness.World) (s *harness.Sidecar, w
 	for n := range 2 {
 		require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, job(n+1)))
 	}
-	leasetest.Eventually(t, "the sidecar has all jobs", func() bool { return len(statusOfSidecar(t, s).Jobs) == 3 })
+	leasetest.Eventually(t, "the sidecar has all jobs", func() bool { return len(harness.StatusOfSidecar(t, s).Jobs) == 3 })
 	return s, worker, first
 }
 
@@ -56,14 +56,14 @@ func TestLogNamesTheWaitingJobsOfEachOfManyDeletedQueues(t *testing.T) {
 	for n := range deletions {
 		first := consumeNewQueue(t, w, worker.Channel)(job)
 		require.NoError(t, w.Channel.Publish("", queue, false, false, job))
-		leasetest.Eventually(t, "the second job waits", func() bool { return len(statusOfSidecar(t, s).Jobs) == 2 })
+		leasetest.Eventually(t, "the second job waits", func() bool { return len(harness.StatusOfSidecar(t, s).Jobs) == 2 })
 
 		_, err := w.Channel.QueueDelete(queue, false, false, false)
 		require.NoError(t, err)
 
 		leasetest.Eventually(t, "the log has the alert", func() bool { return strings.Count(s.Logs(), "consumer_cancelled") == n+1 })
 		require.NoError(t, first.Ack(false))
-		leasetest.Eventually(t, "no job is left", func() bool { return len(statusOfSidecar(t, s).Jobs) == 0 })
+		leasetest.Eventually(t, "no job is left", func() bool { return len(harness.StatusOfSidecar(t, s).Jobs) == 0 })
 	}
 }
 

@@ -20,9 +20,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// epochTokens is the number of fencing tokens in an epoch.
-const epochTokens = 1 << 40
-
 // deleteRegistryEntries deletes the world's entries from the registry.
 func deleteRegistryEntries(w *harness.World) {
 	w.T.Helper()
@@ -83,7 +80,7 @@ func TestKilledRecoveryStaysClosedAndCanBeResumed(t *testing.T) {
 	requireNamespaceClosed(s, "two")
 	w.Direct(http.MethodGet, "/two", "", http.StatusNotFound)
 
-	report := runRecover(w)
+	report := harness.RunRecover(w)
 	if report["generation"] != generation || report["shards"].(map[string]any)["recovering"] != 2.0 {
 		t.Errorf("it did not go on: %v, want generation %s", report, generation)
 	}
@@ -92,7 +89,7 @@ func TestKilledRecoveryStaysClosedAndCanBeResumed(t *testing.T) {
 	e := harness.WaitForEvent(t, events, "lease_lost")
 	assert.Equal(t, "lease_lost", e["code"], "%v", e)
 	harness.WaitForEvent(t, events, "lease_acquired")
-	waitUntilWritable(s, "two")
+	harness.WaitUntilWritable(s, "two")
 	if w.DocumentToken("two") <= w.DocumentToken("one") {
 		t.Errorf("token %d after %d", w.DocumentToken("two"), w.DocumentToken("one"))
 	}
@@ -125,7 +122,7 @@ func TestRecoveryFromDocumentsWhereTheRegistryIsGone(t *testing.T) {
 
 	own.Restore(yesterday)
 	deleteRegistryEntries(w)
-	report := runRecover(w, "--from-documents", w.DB)
+	report := harness.RunRecover(w, "--from-documents", w.DB)
 	assert.Equal(t, 0.0, report["registered"], "%v", report)
 	assert.Equal(t, 1.0, report["raised"], "%v", report)
 	assert.Equal(t, 0.0, report["unknown"], "%v", report)
@@ -137,13 +134,13 @@ func TestRecoveryFromDocumentsWhereTheRegistryIsGone(t *testing.T) {
 
 	// The lease store is empty, so it learns of the locks only from the documents.
 	own.Do("FLUSHALL")
-	report = runRecover(w, "--from-documents", w.DB)
+	report = harness.RunRecover(w, "--from-documents", w.DB)
 	assert.Equal(t, 1.0, report["unknown"], "%v", report)
 	assert.Equal(t, 1.0, report["epoch"], "%v", report)
 
 	s = w.StartWithLease("guarded", "known")
 	s.MustPut("after", `{}`)
-	if got := w.DocumentToken("after"); got <= epochTokens {
+	if got := w.DocumentToken("after"); got <= harness.EpochTokens {
 		t.Errorf("token %d", got)
 	}
 }
@@ -165,10 +162,10 @@ func TestWithoutARegistryAnyRestartRequiresANewEpoch(t *testing.T) {
 	fresh := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=fresh")
 	requireNamespaceClosed(fresh, "three")
 
-	report := runRecover(w)
+	report := harness.RunRecover(w)
 	assert.Equal(t, 1.0, report["epoch"], "%v", report)
-	waitUntilWritable(s, "two")
-	if got := w.DocumentToken("two"); got <= epochTokens {
+	harness.WaitUntilWritable(s, "two")
+	if got := w.DocumentToken("two"); got <= harness.EpochTokens {
 		t.Errorf("token %d", got)
 	}
 
@@ -179,12 +176,12 @@ func TestWithoutARegistryAnyRestartRequiresANewEpoch(t *testing.T) {
 	assert.Equal(t, 2, n, out)
 	assert.Contains(t, out, "higher than any used before")
 
-	report = runRecover(w, "--epoch", "7")
+	report = harness.RunRecover(w, "--epoch", "7")
 	if report["epoch"] != 7.0 {
 		assert.Equal(t, 8.0, report["epoch"], "%v", report)
 	}
-	waitUntilWritable(s, "three")
-	if got := w.DocumentToken("three"); got <= 7*epochTokens {
+	harness.WaitUntilWritable(s, "three")
+	if got := w.DocumentToken("three"); got <= 7*harness.EpochTokens {
 		t.Errorf("token %d", got)
 	}
 }
@@ -196,7 +193,7 @@ func TestTrustedStoreContinuesAfterARestart(t *testing.T) {
 	s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=20s")
 	s.MustPut("one", `{}`)
 	own.Restart()
-	waitUntilWritable(s, "two")
+	harness.WaitUntilWritable(s, "two")
 	if w.DocumentToken("two") != 1 {
 		t.Error("the lease was lost")
 	}
@@ -223,7 +220,7 @@ func TestRecoveryIsAuditedAndRequiresAReason(t *testing.T) {
 	}
 
 	var codes []string
-	for _, e := range auditRecords(t, file, "target_lease_recover") {
+	for _, e := range harness.AuditRecords(t, file, "target_lease_recover") {
 		codes = append(codes, fmt.Sprint(e["code"]))
 		assert.Equal(t, "inc-7", e["incident_id"], "%v", e)
 	}
@@ -253,7 +250,7 @@ func TestRequestThatTheStoreHasForgottenIsNeverGrantedAgain(t *testing.T) {
 	s.MustPut("one", `{}`)
 
 	own.Do("FLUSHALL")
-	runRecover(w)
+	harness.RunRecover(w)
 	unknown := func(when string) {
 		t.Helper()
 		leasetest.Eventually(t, "the store is open", func() bool { ok, _ := s.Readiness(); return ok })
@@ -266,7 +263,7 @@ func TestRequestThatTheStoreHasForgottenIsNeverGrantedAgain(t *testing.T) {
 	second := s.Control("/v1/leases/acquire", `{"target_id":"target","request_id":"request_new"}`)
 	lease, _ := second.JSON()["lease"].(map[string]any)
 	require.Equal(t, http.StatusOK, second.Code, "%+v", second)
-	require.Greater(t, lease["fencing_token"].(float64), float64(epochTokens), "%+v", second)
+	require.Greater(t, lease["fencing_token"].(float64), float64(harness.EpochTokens), "%+v", second)
 	a := s.Control("/v1/leases/release", fmt.Sprintf(`{"lease_id":%q}`, lease["lease_id"]))
 	require.Equal(t, http.StatusOK, a.Code, "%+v", a)
 	unknown("after another had it")
@@ -296,13 +293,13 @@ func TestLockWithPartlyLostOutcomesIsRecovered(t *testing.T) {
 			b := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
 			leasetest.Eventually(t, "somebody is told why", func() bool { return strings.Contains(b.Logs(), "log: its keys contradict each other") })
 
-			report := runRecover(w)
+			report := harness.RunRecover(w)
 			assert.Equal(t, 1.0, report["damaged"], "%v", report)
 			assert.Equal(t, 1.0, report["removed"], "%v", report)
 
 			b.WaitReady()
 			b.MustPut("two", `{}`)
-			assertTokenIncreased(w, "one", "two")
+			harness.AssertTokenIncreased(w, "one", "two")
 		})
 	}
 }
@@ -318,11 +315,11 @@ func TestRecoveryWithoutARegistryContinuesAboveARestoredBackup(t *testing.T) {
 	}
 	write("first")
 	night := own.BackupAndRestart()
-	runRecover(w)
+	harness.RunRecover(w)
 	write("restarted")
 
 	own.Restore(night)
-	runRecover(w)
+	harness.RunRecover(w)
 	write("restored")
 
 	// An empty store needs an epoch, but any will do.
@@ -330,12 +327,12 @@ func TestRecoveryWithoutARegistryContinuesAboveARestoredBackup(t *testing.T) {
 	code, out := harness.ExitCode(w.Command(nil, "recover", "--dry-run"))
 	assert.Equal(t, 2, code, out)
 	assert.Contains(t, out, "--epoch 1 is enough")
-	runRecover(w, "--epoch", "1")
+	harness.RunRecover(w, "--epoch", "1")
 	write("emptied")
 
-	assertTokenIncreased(w, "first", "restarted")
-	assertTokenIncreased(w, "restarted", "restored")
-	assertTokenIncreased(w, "restored", "emptied")
+	harness.AssertTokenIncreased(w, "first", "restarted")
+	harness.AssertTokenIncreased(w, "restarted", "restored")
+	harness.AssertTokenIncreased(w, "restored", "emptied")
 }
 
 func TestRecoveryWithBadInputLeavesTheNamespaceOpen(t *testing.T) {

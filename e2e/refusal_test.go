@@ -67,7 +67,7 @@ func TestWriteIsRefusedOnlyWhenNoSettlerCanStoreIt(t *testing.T) {
 
 			w.InvalidateLease(harness.Identity(t, "target"), leaseclient.StateRevoked)
 			w.StartWithLease("guarded", "target").MustPut("next", `{}`)
-			assertTokenIncreased(w, "order", "next")
+			harness.AssertTokenIncreased(w, "order", "next")
 		})
 	}
 }
@@ -88,7 +88,7 @@ func TestRefusedWriteThatASettlerHasStoredIsNotReportedAsRefused(t *testing.T) {
 	w.StartWithLease("guarded", "target").MustPut("next", `{}`)
 	store.SetDown(false)
 
-	assertTokenIncreased(w, "order", "next")
+	harness.AssertTokenIncreased(w, "order", "next")
 	a := harness.Receive(t, "the worker's answer", answer)
 	timedOut := a.Header.Get("Fencerider-Code") == "lease_outcome_unknown"
 	assert.True(t, a.Code == http.StatusCreated || timedOut, "%d %s", a.Code, a.Body)

@@ -32,7 +32,7 @@ type refusedJobs struct {
 // startRefusedJobs starts the worker. more is added to the queue's rule.
 func startRefusedJobs(t *testing.T, more string) refusedJobs {
 	t.Helper()
-	w := worldWithMaxRequeues(t, 1, nil)
+	w := harness.WorldWithMaxRequeues(t, 1, nil)
 	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
 	harness.MustWrite(t, w.Policy, `version: 2
 defaults: {tenant_id: tenant, program_id: program, target_namespace: ns, actor_name: actor}
@@ -40,7 +40,7 @@ couch: {rules: [{database: "*", key: order_id}]}
 rabbit: {unmatched: pass, rules: [{exchange: amq.topic, key: order_id}], acks: [{queue: "*-jobs", key: order_id`+more+`}]}`)
 	k := refusedJobs{Sidecar: w.Start("plain", "FENCERIDER_TTL_DEFAULT=2m", "FENCERIDER_ARRIVAL_BOUND=30s")}
 	k.WaitReady()
-	k.channel, k.jobs = startConsumer(k.Sidecar, w.Queue+"-jobs", 8)
+	k.channel, k.jobs = harness.StartConsumer(k.Sidecar, w.Queue+"-jobs", 8)
 	return k
 }
 
@@ -48,7 +48,7 @@ func (k refusedJobs) receive(id, body string) amqp091.Delivery {
 	w := k.World
 	w.T.Helper()
 	require.NoError(w.T, w.Channel.Publish("", w.Queue+"-jobs", false, false, amqp091.Publishing{MessageId: id, Body: []byte(body)}))
-	return awaitJob(w, k.jobs)
+	return harness.AwaitJob(w, k.jobs)
 }
 
 // writeIsRefused writes a document, with the job's lease ID if it has one.
@@ -75,7 +75,7 @@ func (k refusedJobs) deadLettered(commit func() error) (ids []string) {
 	if commit != nil {
 		require.NoError(w.T, commit())
 	}
-	for id := deadLetter(w).MessageId; id != "last"; id = deadLetter(w).MessageId {
+	for id := harness.AwaitDeadLetter(w).MessageId; id != "last"; id = harness.AwaitDeadLetter(w).MessageId {
 		ids = append(ids, id)
 	}
 	return ids
@@ -99,7 +99,7 @@ func TestAcknowledgedJobIsDeadLetteredIfItsWriteWasRefused(t *testing.T) {
 			require.NoError(t, after.Ack(true))
 
 			assert.Equal(t, []string{"refused"}, k.deadLettered(nil))
-			waitForCommandOutput(k.Sidecar, "failures", "result_lost (rejected)", "id refused")
+			harness.WaitForCommandOutput(k.Sidecar, "failures", "result_lost (rejected)", "id refused")
 		})
 	}
 }
@@ -187,7 +187,7 @@ func TestRefusedJobIsDeadLetteredOnlyOnceByAQueue(t *testing.T) {
 	refuseAndAck := func(death amqp091.Table) []string {
 		job := amqp091.Publishing{MessageId: "job", Headers: amqp091.Table{"x-death": []any{death}}, Body: []byte(`{"order_id": "a"}`)}
 		require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, job))
-		delivery := awaitJob(w, k.jobs)
+		delivery := harness.AwaitJob(w, k.jobs)
 		k.writeIsRefused(delivery, `{}`)
 		require.NoError(t, delivery.Ack(false))
 		return k.deadLettered(nil)
@@ -211,7 +211,7 @@ func TestResultInATransactionIsFencedEvenIfItRepeatsItsJobsFields(t *testing.T) 
 rabbit: {rules: [{exchange: "", key: order_id}], acks: [{queue: "*-jobs", key: order_id}]}`)
 	k := refusedJobs{Sidecar: w.Start("plain", "FENCERIDER_TTL_DEFAULT=2m", "FENCERIDER_ARRIVAL_BOUND=30s")}
 	k.WaitReady()
-	k.channel, k.jobs = startConsumer(k.Sidecar, w.Queue+"-jobs", 2)
+	k.channel, k.jobs = harness.StartConsumer(k.Sidecar, w.Queue+"-jobs", 2)
 	require.NoError(t, k.channel.Tx())
 	publishResult := func(job amqp091.Delivery) error {
 		headers := amqp091.Table{fence.HeaderLease: job.Headers[jobs.HeaderJobLease]}
@@ -240,7 +240,7 @@ func (k refusedJobs) failedAttempts(ids ...string) (rows []journal.Row) {
 		var listed struct {
 			Rows []journal.Row `json:"failed_runs"`
 		}
-		_, out := runSocketCommand(k.Sidecar, "failures --json")
+		_, out := harness.RunSocketCommand(k.Sidecar, "failures --json")
 		require.NoError(t, json.Unmarshal([]byte(out), &listed), out)
 		rows = listed.Rows
 		return !slices.ContainsFunc(ids, func(id string) bool {
@@ -257,7 +257,7 @@ func TestJournalListsJobsThatAreRejectedForLackOfAKey(t *testing.T) {
 
 	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, amqp091.Publishing{MessageId: "keyless", Body: []byte(`{}`)}))
 
-	assert.Equal(t, "keyless", deadLetter(w).MessageId)
+	assert.Equal(t, "keyless", harness.AwaitDeadLetter(w).MessageId)
 	row := k.failedAttempts("keyless")[0]
 	assert.Equal(t, jobs.Rejected, row.Outcome)
 	assert.Equal(t, jobs.Unidentified, row.Cause)

@@ -1,14 +1,11 @@
 package e2e
 
 import (
-	"bufio"
 	"bytes"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -43,70 +40,10 @@ func withLease(w *harness.World, target string, write func(s *harness.Sidecar)) 
 	s.Stop()
 }
 
-// relockResult is the result of a run of `fencerider relock`.
-type relockResult struct {
-	code   int
-	stderr string
-	left   []map[string]any
-	report map[string]any
-}
-
 // relock runs `fencerider relock` and returns its result.
-func relock(w *harness.World, args ...string) relockResult {
+func relock(w *harness.World, args ...string) harness.RelockResult {
 	w.T.Helper()
-	return relockWith(w, nil, args...)
-}
-
-// relockWith runs `fencerider relock` with more settings.
-func relockWith(w *harness.World, more []string, args ...string) relockResult {
-	w.T.Helper()
-	var out, errs bytes.Buffer
-	cmd := w.Command(more, append([]string{"relock", "--json", "--database", w.DB}, args...)...)
-	cmd.Stdout, cmd.Stderr = &out, &errs
-	return parseRelockResult(w, cmd, cmd.Run(), &out, &errs)
-}
-
-// parseRelockResult reads the output of a run.
-func parseRelockResult(w *harness.World, cmd *exec.Cmd, err error, out, errs *bytes.Buffer) relockResult {
-	w.T.Helper()
-	r := relockResult{code: cmd.ProcessState.ExitCode(), stderr: errs.String()}
-	_, exited := errors.AsType[*exec.ExitError](err)
-	if err != nil {
-		require.True(w.T, exited, "relock has not run: %v", err)
-	}
-	if strings.Contains(r.stderr, "DATA RACE") {
-		w.T.Errorf("data race: %s", r.stderr)
-	}
-	for sc := bufio.NewScanner(out); sc.Scan(); {
-		var m map[string]any
-		if err := json.Unmarshal(sc.Bytes(), &m); err != nil {
-			w.T.Fatalf("a line of the output is no JSON: %v: %s", err, sc.Text())
-		}
-		if m["document"] != nil {
-			r.left = append(r.left, m)
-		} else {
-			r.report = m
-		}
-	}
-	return r
-}
-
-// expect checks the exit code and the number of moved documents.
-func (r relockResult) expect(t testing.TB, code int, moved float64) {
-	t.Helper()
-	if r.code != code || r.report["moved"] != moved {
-		t.Fatalf("ended with %d, want %d, and %v moved, want %v: %v\n%v\n%s", r.code, code, r.report["moved"], moved, r.report, r.left, r.stderr)
-	}
-}
-
-// reason returns the reason why a document was skipped.
-func (r relockResult) reason(id string) any {
-	for _, l := range r.left {
-		if l["document"] == id {
-			return l["reason"]
-		}
-	}
-	return nil
+	return harness.RelockWith(w, nil, args...)
 }
 
 // lockOf returns the lock key in a document's stamp.
@@ -155,9 +92,9 @@ func TestRelockAfterAChangeOfThePolicy(t *testing.T) {
 		s.MustPut("b", `{"target":"y"}`)
 		s.MustPut("no-target", `{}`)
 		s.MustPut("gone", `{"target":"x"}`)
-		r := sendThrough(s, http.MethodDelete, "/gone?rev="+revisionOf(w, "gone"), "")
+		r := harness.SendThrough(s, http.MethodDelete, "/gone?rev="+revisionOf(w, "gone"), "")
 		require.Equal(t, http.StatusOK, r.Code, "%+v", r)
-		r = sendThrough(s, http.MethodPut, "/a/file.txt?rev="+revisionOf(w, "a"), "attached", "Content-Type", "text/plain")
+		r = harness.SendThrough(s, http.MethodPut, "/a/file.txt?rev="+revisionOf(w, "a"), "attached", "Content-Type", "text/plain")
 		require.Equal(t, http.StatusCreated, r.Code, "%+v", r)
 	})
 	w.Direct(http.MethodPut, "/unstamped", `{"target":"x"}`, http.StatusCreated)
@@ -165,22 +102,22 @@ func TestRelockAfterAChangeOfThePolicy(t *testing.T) {
 	w.Direct(http.MethodPut, "/_design/views", `{"views":{}}`, http.StatusCreated)
 	policyOf(w, "{doc.target}")
 	withLease(w, "x", func(s *harness.Sidecar) {
-		r := sendThrough(s, http.MethodPut, "/a?rev="+revisionOf(w, "a"), `{"target":"x"}`)
+		r := harness.SendThrough(s, http.MethodPut, "/a?rev="+revisionOf(w, "a"), `{"target":"x"}`)
 		require.Equal(t, http.StatusForbidden, r.Code, "%+v", r)
 		require.Equal(t, "lock_mismatch", r.Header.Get("Fencerider-Code"), "%+v", r)
 	})
 
 	before := seq(w)
 	dry := relock(w, "--dry-run")
-	dry.expect(t, 1, 2)
-	locks, _ := dry.report["locks"].([]any)
+	dry.Expect(t, 1, 2)
+	locks, _ := dry.Report["locks"].([]any)
 	first, _ := locks[0].(map[string]any)
 	if assert.Len(t, locks, 2) {
 		assert.Equal(t, harness.Identity(t, "old").LockKey(), first["from_lock"], "%v", locks)
 		assert.Equal(t, harness.Identity(t, "old").Canonical(), first["from_identity"], "%v", locks)
 		assert.Contains(t, fmt.Sprint(locks), harness.Identity(t, "x").Canonical())
 	}
-	left, _ := dry.report["left"].(map[string]any)
+	left, _ := dry.Report["left"].(map[string]any)
 	assert.Equal(t, 1.0, left["unstamped"], "%v", left)
 	assert.Equal(t, 1.0, left["unfenced"], "%v", left)
 	assert.Equal(t, 1.0, left["design_document"], "%v", left)
@@ -195,9 +132,9 @@ func TestRelockAfterAChangeOfThePolicy(t *testing.T) {
 
 	content := contentOf(w, "a")
 	r := relock(w)
-	r.expect(t, 1, 2)
-	assert.Equal(t, "unresolved", r.reason("no-target"), "%v", r.left)
-	assert.Len(t, r.left, 1)
+	r.Expect(t, 1, 2)
+	assert.Equal(t, "unresolved", r.Reason("no-target"), "%v", r.Left)
+	assert.Len(t, r.Left, 1)
 	if got := contentOf(w, "a"); got != content || !strings.Contains(got, `"file.txt"`) {
 		t.Errorf("%s, was %s", got, content)
 	}
@@ -208,25 +145,25 @@ func TestRelockAfterAChangeOfThePolicy(t *testing.T) {
 		assert.Equal(t, harness.Identity(t, of).LockKey(), got, id)
 	}
 	w.Direct(http.MethodGet, "/gone", "", http.StatusNotFound)
-	if stateOf(w, "x") != "" || stateOf(w, "y") != "" {
+	if harness.LeaseState(w, "x") != "" || harness.LeaseState(w, "y") != "" {
 		t.Error("the leases were not given back")
 	}
 	withLease(w, "x", func(s *harness.Sidecar) {
-		r := sendThrough(s, http.MethodPut, "/a?rev="+revisionOf(w, "a"), `{"target":"x"}`)
+		r := harness.SendThrough(s, http.MethodPut, "/a?rev="+revisionOf(w, "a"), `{"target":"x"}`)
 		assert.Equal(t, http.StatusCreated, r.Code, "%+v", r)
 	})
 
 	// A second run finds nothing to do.
 	before = seq(w)
 	again := relock(w, "--documents", "[ab]*")
-	again.expect(t, 0, 0)
+	again.Expect(t, 0, 0)
 	again = relock(w, "--documents", "?")
-	again.expect(t, 0, 0)
+	again.Expect(t, 0, 0)
 	if after := seq(w); after != before {
 		t.Errorf("from %v to %v", before, after)
 	}
 	// --unstamped also moves documents without a stamp.
-	relock(w, "--unstamped", "--documents", "u*").expect(t, 0, 1)
+	relock(w, "--unstamped", "--documents", "u*").Expect(t, 0, 1)
 	got := lockOf(w, "unstamped")
 	assert.Equal(t, harness.Identity(t, "x").LockKey(), got)
 }
@@ -243,16 +180,16 @@ func TestRelockLeavesALockThatIsHeld(t *testing.T) {
 	policyOf(w, "{doc.target}")
 	s := w.StartWithLease("guarded", "x")
 	r := relock(w, "--wait", "300ms")
-	r.expect(t, 1, 1)
-	assert.Equal(t, "lock_held", r.reason("a"), "%v", r.left)
-	assert.Equal(t, "lock_held", r.reason("c"), "%v", r.left)
-	assert.Equal(t, lockOf(w, "a"), harness.Identity(t, "old").LockKey(), "%v", r.left)
-	assert.Equal(t, lockOf(w, "b"), harness.Identity(t, "y").LockKey(), "%v", r.left)
+	r.Expect(t, 1, 1)
+	assert.Equal(t, "lock_held", r.Reason("a"), "%v", r.Left)
+	assert.Equal(t, "lock_held", r.Reason("c"), "%v", r.Left)
+	assert.Equal(t, lockOf(w, "a"), harness.Identity(t, "old").LockKey(), "%v", r.Left)
+	assert.Equal(t, lockOf(w, "b"), harness.Identity(t, "y").LockKey(), "%v", r.Left)
 	// With --wait, relock waits for the holder of the new lock.
-	moved := harness.Async(t, func() relockResult { return relock(w, "--wait", "30s") })
+	moved := harness.Async(t, func() harness.RelockResult { return relock(w, "--wait", "30s") })
 	s.Stop()
 	got := moved()
-	got.expect(t, 0, 2)
+	got.Expect(t, 0, 2)
 }
 
 // TestRelockWhileAWorkerUsesTheOldLock runs relock while a worker of the old lock writes the same
@@ -273,19 +210,19 @@ func TestRelockWhileAWorkerUsesTheOldLock(t *testing.T) {
 		harness.MustWrite(t, filepath.Join(points, point+".armed"), "")
 	}
 	arm("couch.after-begin")
-	moved := harness.Async(t, func() relockResult {
-		return relockWith(w, []string{"FENCERIDER_TEST_FAILPOINTS=" + points}, "--documents", "worker-first")
+	moved := harness.Async(t, func() harness.RelockResult {
+		return harness.RelockWith(w, []string{"FENCERIDER_TEST_FAILPOINTS=" + points}, "--documents", "worker-first")
 	})
 	leasetest.Eventually(t, "the move is accepted", func() bool {
 		_, err := os.Stat(filepath.Join(points, "couch.after-begin.hit"))
 		return err == nil
 	})
-	if r := sendThrough(s, http.MethodPut, "/worker-first?rev="+revisionOf(w, "worker-first"), `{"target":"x","n":2}`); r.Code != http.StatusCreated {
+	if r := harness.SendThrough(s, http.MethodPut, "/worker-first?rev="+revisionOf(w, "worker-first"), `{"target":"x","n":2}`); r.Code != http.StatusCreated {
 		t.Fatalf("the worker's write is answered %+v", r)
 	}
 	harness.MustWrite(t, filepath.Join(points, "couch.after-begin.release"), "")
 	r := moved()
-	r.expect(t, 0, 1)
+	r.Expect(t, 0, 1)
 	if got := contentOf(w, "worker-first"); !strings.Contains(got, `"n":2`) || lockOf(w, "worker-first") != harness.Identity(t, "x").LockKey() {
 		t.Errorf("%s under %v", got, lockOf(w, "worker-first"))
 	}
@@ -293,16 +230,16 @@ func TestRelockWhileAWorkerUsesTheOldLock(t *testing.T) {
 	rev := revisionOf(w, "move-first")
 	s.ArmFailpoint("couch.before-begin")
 	refused := harness.Async(t, func() harness.Response {
-		return sendThrough(s, http.MethodPut, "/move-first?rev="+rev, `{"target":"x","n":2}`)
+		return harness.SendThrough(s, http.MethodPut, "/move-first?rev="+rev, `{"target":"x","n":2}`)
 	})
 	s.WaitForFailpoint("couch.before-begin")
-	relock(w, "--documents", "move-first").expect(t, 0, 1)
+	relock(w, "--documents", "move-first").Expect(t, 0, 1)
 	s.ReleaseFailpoint("couch.before-begin")
 	// The worker's revision is outdated, so it gets a conflict. With the new revision it gets
 	// lock_mismatch.
 	a := refused()
 	assert.Equal(t, http.StatusConflict, a.Code, "%+v", a)
-	a = sendThrough(s, http.MethodPut, "/move-first?rev="+revisionOf(w, "move-first"), `{"target":"x","n":2}`)
+	a = harness.SendThrough(s, http.MethodPut, "/move-first?rev="+revisionOf(w, "move-first"), `{"target":"x","n":2}`)
 	assert.Equal(t, http.StatusForbidden, a.Code, "%+v", a)
 	assert.Equal(t, "lock_mismatch", a.Header.Get("Fencerider-Code"), "%+v", a)
 	if got := contentOf(w, "move-first"); !strings.Contains(got, `"n":1`) || lockOf(w, "move-first") != harness.Identity(t, "x").LockKey() {
@@ -367,8 +304,8 @@ func TestRelockUnderLoad(t *testing.T) {
 	}
 	leasetest.Eventually(t, "every document is moved", func() bool {
 		r := relock(w)
-		require.LessOrEqual(t, r.code, 1, r.stderr)
-		return r.code == 0
+		require.LessOrEqual(t, r.Code, 1, r.Stderr)
+		return r.Code == 0
 	})
 	g.Wait()
 	for i := range workers * each {
@@ -406,11 +343,11 @@ func TestRelockFinishesWhatTheOldLockHasAccepted(t *testing.T) {
 	<-s.Exited
 	policyOf(w, "{doc.target}")
 	r := relock(w, "--wait", "0s")
-	r.expect(t, 1, 1)
-	assert.Equal(t, "unfinished", r.reason("a"), "%v", r.left)
-	assert.Equal(t, lockOf(w, "b"), harness.Identity(t, "x").LockKey(), "%v", r.left)
-	assert.Equal(t, lockOf(w, "a"), harness.Identity(t, "old").LockKey(), "%v", r.left)
-	relock(w, "--wait", "30s").expect(t, 0, 1)
+	r.Expect(t, 1, 1)
+	assert.Equal(t, "unfinished", r.Reason("a"), "%v", r.Left)
+	assert.Equal(t, lockOf(w, "b"), harness.Identity(t, "x").LockKey(), "%v", r.Left)
+	assert.Equal(t, lockOf(w, "a"), harness.Identity(t, "old").LockKey(), "%v", r.Left)
+	relock(w, "--wait", "30s").Expect(t, 0, 1)
 	if got := contentOf(w, "a"); !strings.Contains(got, `"n":2`) || lockOf(w, "a") != harness.Identity(t, "x").LockKey() {
 		t.Errorf("%s under %v", got, lockOf(w, "a"))
 	}
@@ -429,7 +366,7 @@ func TestRelockOfManyThatIsKilledAndInterrupted(t *testing.T) {
 			for j := i; j < i+100; j++ {
 				docs = append(docs, fmt.Sprintf(`{"_id":"d-%05d","target":"t%d","n":%d}`, j, j%10, j))
 			}
-			r := sendThrough(s, http.MethodPost, "/_bulk_docs", `{"docs":[`+strings.Join(docs, ",")+`]}`)
+			r := harness.SendThrough(s, http.MethodPost, "/_bulk_docs", `{"docs":[`+strings.Join(docs, ",")+`]}`)
 			require.Equal(t, http.StatusCreated, r.Code, "%.300s", r.Body)
 			require.NotContains(t, r.Body, "error")
 		}
@@ -455,17 +392,17 @@ func TestRelockOfManyThatIsKilledAndInterrupted(t *testing.T) {
 		require.NoError(t, cmd.Start())
 		leasetest.Eventually(t, "a page is finished", func() bool { return last() > at })
 		_ = cmd.Process.Signal(sig)
-		r := parseRelockResult(w, cmd, cmd.Wait(), &out, &errs)
+		r := harness.ParseRelockResult(w, cmd, cmd.Wait(), &out, &errs)
 		if at = last(); at == "" || at >= fmt.Sprintf("d-%05d", n-1) {
 			t.Fatalf("it was stopped behind %q", at)
 		}
 		if sig == syscall.SIGINT {
-			m, _ := r.report["moved"].(float64)
-			assert.Equal(t, 130, r.code, "%v %s", r.report, r.stderr)
-			assert.NotZero(t, m, "%v %s", r.report, r.stderr)
-			assert.Contains(t, r.stderr, "run the same command again", "%v", r.report)
-			assert.Equal(t, at, r.report["last_document"], "%v %s", r.report, r.stderr)
-			moved, _ = r.report["moved"].(float64)
+			m, _ := r.Report["moved"].(float64)
+			assert.Equal(t, 130, r.Code, "%v %s", r.Report, r.Stderr)
+			assert.NotZero(t, m, "%v %s", r.Report, r.Stderr)
+			assert.Contains(t, r.Stderr, "run the same command again", "%v", r.Report)
+			assert.Equal(t, at, r.Report["last_document"], "%v %s", r.Report, r.Stderr)
+			moved, _ = r.Report["moved"].(float64)
 		}
 	}
 	if moved >= n {
@@ -473,12 +410,12 @@ func TestRelockOfManyThatIsKilledAndInterrupted(t *testing.T) {
 	}
 	// A run with another selection of documents refuses the file of this one.
 	r := relock(w, "--continue", checkpoint, "--documents", "d*")
-	assert.Equal(t, 2, r.code, r.stderr)
+	assert.Equal(t, 2, r.Code, r.Stderr)
 	r = relock(w, "--continue", checkpoint)
-	if assert.Zero(t, r.code, "%v %s", r.report, r.stderr) {
-		if assert.Equal(t, true, r.report["finished"], "%v %s", r.report, r.stderr) {
-			assert.Less(t, r.report["read"].(float64), float64(n), "%v %s", r.report, r.stderr)
-			assert.Contains(t, r.stderr, "resuming after document", "%v", r.report)
+	if assert.Zero(t, r.Code, "%v %s", r.Report, r.Stderr) {
+		if assert.Equal(t, true, r.Report["finished"], "%v %s", r.Report, r.Stderr) {
+			assert.Less(t, r.Report["read"].(float64), float64(n), "%v %s", r.Report, r.Stderr)
+			assert.Contains(t, r.Stderr, "resuming after document", "%v", r.Report)
 		}
 	}
 	took := time.Since(begin)
@@ -531,11 +468,11 @@ func TestRelockThatIsKilledInTheMiddleOfAWrite(t *testing.T) {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 		r := relock(w, "--wait", "30s")
-		require.Zero(t, r.code, "%s: %v %s", point, r.report, r.stderr)
-		require.Equal(t, lockOf(w, "a"), harness.Identity(t, "x").LockKey(), "%s: %v %s", point, r.report, r.stderr)
+		require.Zero(t, r.Code, "%s: %v %s", point, r.Report, r.Stderr)
+		require.Equal(t, lockOf(w, "a"), harness.Identity(t, "x").LockKey(), "%s: %v %s", point, r.Report, r.Stderr)
 		// Move the document back for the second round.
 		policyOf(w, "old")
-		relock(w, "--wait", "30s").expect(t, 0, 1)
+		relock(w, "--wait", "30s").Expect(t, 0, 1)
 		policyOf(w, "{doc.target}")
 		if n := w.OpenCommitCount(harness.Identity(t, "x")); n != 0 {
 			t.Errorf("%s: %d commits are left", point, n)
@@ -554,8 +491,8 @@ func TestRelockIsAudited(t *testing.T) {
 	policyOf(w, "{doc.target}")
 	file := filepath.Join(t.TempDir(), "audit")
 	audit := []string{"FENCERIDER_AUDIT_FILE=" + file}
-	relockWith(w, audit, "--reason", "a test").expect(t, 1, 1)
-	events := auditRecords(t, file, "target_lease_relock")
+	harness.RelockWith(w, audit, "--reason", "a test").Expect(t, 1, 1)
+	events := harness.AuditRecords(t, file, "target_lease_relock")
 	require.Len(t, events, 2)
 	require.Equal(t, "relock_started", events[0]["code"], "%v", events)
 	require.Equal(t, "relock_finished", events[1]["code"], "%v", events)
@@ -567,7 +504,7 @@ func TestRelockIsAudited(t *testing.T) {
 	if c, _ := events[1]["counts"].(map[string]any); c["moved"] != 1.0 || c["skipped_unresolved"] != 1.0 || c["read"] != 2.0 {
 		t.Errorf("the audit event has the wrong counts: %v", events[1])
 	}
-	if a, r := auditRecords(t, file, "target_lease_acquire"), auditRecords(t, file, "target_lease_release"); assert.Len(t, a, 1, "%v", r) {
+	if a, r := harness.AuditRecords(t, file, "target_lease_acquire"), harness.AuditRecords(t, file, "target_lease_release"); assert.Len(t, a, 1, "%v", r) {
 		if assert.Len(t, r, 1, "%v", a) {
 			assert.Equal(t, "lease_acquired", a[0]["code"], "%v %v", a, r)
 			assert.Equal(t, "lease_released", r[0]["code"], "%v %v", a, r)
@@ -576,18 +513,18 @@ func TestRelockIsAudited(t *testing.T) {
 	// relock does not start when it cannot write its audit event.
 	before := seq(w)
 	policyOf(w, "third")
-	broken := relockWith(w, []string{"FENCERIDER_AUDIT_DATABASE=audit", "FENCERIDER_COUCHDB_URL=http://127.0.0.1:1", "FENCERIDER_REGISTRY_URL=" + w.Couch.String()})
-	assert.NotZero(t, broken.code, broken.stderr)
-	assert.Contains(t, broken.stderr, "relock was not started", "%d", broken.code)
-	assert.Equal(t, before, seq(w), "%d %s", broken.code, broken.stderr)
+	broken := harness.RelockWith(w, []string{"FENCERIDER_AUDIT_DATABASE=audit", "FENCERIDER_COUCHDB_URL=http://127.0.0.1:1", "FENCERIDER_REGISTRY_URL=" + w.Couch.String()})
+	assert.NotZero(t, broken.Code, broken.Stderr)
+	assert.Contains(t, broken.Stderr, "relock was not started", "%d", broken.Code)
+	assert.Equal(t, before, seq(w), "%d %s", broken.Code, broken.Stderr)
 	for _, args := range [][]string{{"relock"}, {"relock", "--database", "NO"}, {"relock", "--database", w.DB, "--dry-run", "--continue", "x"}, {"relock", "--database", "fencerider-registry"}, {"relock", "--database", w.DB, "--documents", `a\`}} {
 		n, out := harness.ExitCode(w.Command(nil, args...))
 		assert.Equal(t, 2, n, "%v: %s", args, out)
 	}
 	w.Policy = ""
 	r := relock(w)
-	assert.Equal(t, 2, r.code, r.stderr)
-	assert.Contains(t, r.stderr, "POLICY_FILE")
+	assert.Equal(t, 2, r.Code, r.Stderr)
+	assert.Contains(t, r.Stderr, "POLICY_FILE")
 	policyOf(w, "third")
 	n, out := harness.ExitCode(w.Command(nil, "relock", "--database", w.DB+"x"))
 	assert.NotZero(t, n, out)
@@ -603,11 +540,11 @@ func TestRelockReportsConflictsAndInvalidatedLeases(t *testing.T) {
 	winner := contentOf(w, "a")
 	policyOf(w, "{doc.target}")
 	r := relock(w)
-	r.expect(t, 0, 1)
-	if assert.Len(t, r.left, 1, "%v", r.report) {
-		if assert.Equal(t, 1.0, r.report["with_other_revisions"], "%v %v", r.left, r.report) {
-			if assert.Len(t, r.left[0]["other_revisions"].([]any), 1, "%v %v", r.left, r.report) {
-				assert.Equal(t, winner, contentOf(w, "a"), "%v %v", r.left, r.report)
+	r.Expect(t, 0, 1)
+	if assert.Len(t, r.Left, 1, "%v", r.Report) {
+		if assert.Equal(t, 1.0, r.Report["with_other_revisions"], "%v %v", r.Left, r.Report) {
+			if assert.Len(t, r.Left[0]["other_revisions"].([]any), 1, "%v %v", r.Left, r.Report) {
+				assert.Equal(t, winner, contentOf(w, "a"), "%v %v", r.Left, r.Report)
 			}
 		}
 	}
@@ -618,7 +555,9 @@ func TestRelockReportsConflictsAndInvalidatedLeases(t *testing.T) {
 	policyOf(w, "y")
 	points := t.TempDir()
 	harness.MustWrite(t, filepath.Join(points, "couch.before-begin.armed"), "")
-	moved := harness.Async(t, func() relockResult { return relockWith(w, []string{"FENCERIDER_TEST_FAILPOINTS=" + points}) })
+	moved := harness.Async(t, func() harness.RelockResult {
+		return harness.RelockWith(w, []string{"FENCERIDER_TEST_FAILPOINTS=" + points})
+	})
 	leasetest.Eventually(t, "it is about to begin", func() bool {
 		_, err := os.Stat(filepath.Join(points, "couch.before-begin.hit"))
 		return err == nil
@@ -626,9 +565,9 @@ func TestRelockReportsConflictsAndInvalidatedLeases(t *testing.T) {
 	w.InvalidateLease(harness.Identity(t, "y"), leaseclient.StateRevoked)
 	harness.MustWrite(t, filepath.Join(points, "couch.before-begin.release"), "")
 	r = moved()
-	r.expect(t, 1, 0)
-	if r.reason("a") != "lease_taken" || !slices.Contains([]any{harness.Identity(t, "x").LockKey()}, lockOf(w, "a")) {
-		t.Errorf("want a skipped for lease_taken and under the lock of x; skipped: %v", r.left)
+	r.Expect(t, 1, 0)
+	if r.Reason("a") != "lease_taken" || !slices.Contains([]any{harness.Identity(t, "x").LockKey()}, lockOf(w, "a")) {
+		t.Errorf("want a skipped for lease_taken and under the lock of x; skipped: %v", r.Left)
 	}
 }
 
@@ -654,8 +593,8 @@ func TestRelockSurvivesAClosedOutputPipe(t *testing.T) {
 	n := cmd.ProcessState.ExitCode()
 	assert.Equal(t, 1, n)
 	assert.Contains(t, errs.String(), "write the report")
-	if lockOf(w, "b") != harness.Identity(t, "x").LockKey() || stateOf(w, "x") != "" {
-		t.Errorf("b is under %v, and the lease is %q", lockOf(w, "b"), stateOf(w, "x"))
+	if lockOf(w, "b") != harness.Identity(t, "x").LockKey() || harness.LeaseState(w, "x") != "" {
+		t.Errorf("b is under %v, and the lease is %q", lockOf(w, "b"), harness.LeaseState(w, "x"))
 	}
 }
 
@@ -672,21 +611,21 @@ func TestRelockRemembersWhatWasSkippedBefore(t *testing.T) {
 	})
 	policyOf(w, "{doc.target}")
 	r := relock(w, "--continue", filepath.Join(t.TempDir(), "no", "checkpoint"))
-	assert.Equal(t, 2, r.code, r.stderr)
-	assert.Equal(t, lockOf(w, "b"), harness.Identity(t, "old").LockKey(), r.stderr)
+	assert.Equal(t, 2, r.Code, r.Stderr)
+	assert.Equal(t, lockOf(w, "b"), harness.Identity(t, "old").LockKey(), r.Stderr)
 	checkpoint := filepath.Join(t.TempDir(), "checkpoint")
 	// A run that could not write its audit event moves nothing, and leaves the file as it is.
-	relockWith(w, []string{"FENCERIDER_AUDIT_FILE=/dev/full"}, "--continue", checkpoint)
+	harness.RelockWith(w, []string{"FENCERIDER_AUDIT_FILE=/dev/full"}, "--continue", checkpoint)
 	b, err := os.ReadFile(checkpoint)
 	require.NoError(t, err)
 	// This file looks as after a run that was stopped behind the first page.
 	harness.MustWrite(t, checkpoint, strings.NewReplacer(`"last_document":""`, `"last_document":"a"`, `"skipped":0`, `"skipped":1`).Replace(string(b)))
 	r = relock(w, "--continue", checkpoint)
-	r.expect(t, 1, 1)
-	assert.Contains(t, r.stderr, "1 documents were skipped, 1 of them before")
+	r.Expect(t, 1, 1)
+	assert.Contains(t, r.Stderr, "1 documents were skipped, 1 of them before")
 	r = relock(w, "--continue", checkpoint)
-	assert.Equal(t, 1, r.code, "%v", r.left)
-	assert.Equal(t, "unresolved", r.reason("a"), "%v", r.left)
+	assert.Equal(t, 1, r.Code, "%v", r.Left)
+	assert.Equal(t, "unresolved", r.Reason("a"), "%v", r.Left)
 }
 
 func TestDryRunOfRelockRefusesWhatRelockRefuses(t *testing.T) {
@@ -700,11 +639,11 @@ func TestDryRunOfRelockRefusesWhatRelockRefuses(t *testing.T) {
 		"the lease store refuses": "FENCERIDER_NAMESPACE=other-" + w.DB,
 		"open audit file":         "FENCERIDER_AUDIT_FILE=" + filepath.Join(t.TempDir(), "missing", "audit"),
 	} {
-		dry := relockWith(w, []string{setting}, "--dry-run")
-		actual := relockWith(w, []string{setting})
+		dry := harness.RelockWith(w, []string{setting}, "--dry-run")
+		actual := harness.RelockWith(w, []string{setting})
 
-		require.Contains(t, actual.stderr, refusal)
-		assert.Contains(t, dry.stderr, refusal, "the dry run")
-		assert.Equal(t, actual.code, dry.code, refusal)
+		require.Contains(t, actual.Stderr, refusal)
+		assert.Contains(t, dry.Stderr, refusal, "the dry run")
+		assert.Equal(t, actual.Code, dry.Code, refusal)
 	}
 }

@@ -142,7 +142,7 @@ func TestAdopterReadsWhatItsDispatcherHadAccepted(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, http.StatusCreated, r.Code, "%+v", r)
 	stamp, _ := documentField(w, "doc", "fence", http.StatusOK).(map[string]any)
-	expires := statusLease(a)["expires_at"]
+	expires := harness.StatusLease(a)["expires_at"]
 
 	killedAt(a, "couch.after-begin", func() { _, _ = a.Put("doc", fmt.Sprintf(`{"done":1,"_rev":%q}`, r.JSON()["rev"])) })
 	b := w.Start("guarded")

@@ -14,16 +14,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// expectNextJob returns the next delivery, which must have a number.
-func expectNextJob(w *harness.World, jobs <-chan amqp091.Delivery, n int) amqp091.Delivery {
-	w.T.Helper()
-	d := awaitJob(w, jobs)
-	if want := fmt.Sprintf(":%d}", n); !strings.HasSuffix(string(d.Body), want) {
-		w.T.Fatalf("want job %d, got %s", n, d.Body)
-	}
-	return d
-}
-
 func TestAcknowledgedJobRunsAgainAfterAnOutageOfCouchDB(t *testing.T) {
 	t.Parallel()
 	const doc = `{"_id":"result","target":"x"}`
@@ -45,10 +35,10 @@ func TestAcknowledgedJobRunsAgainAfterAnOutageOfCouchDB(t *testing.T) {
 				return answer.Code
 			}
 
-			publishJobs(w, w.Queue, "x", "x")
-			_, jobs := startConsumer(s, w.Queue, 1)
+			harness.PublishJobs(w, w.Queue, "x", "x")
+			_, jobs := harness.StartConsumer(s, w.Queue, 1)
 			for _, repeats := range []bool{false, true} {
-				d := expectNextJob(w, jobs, 0)
+				d := harness.ExpectNextJob(w, jobs, 0)
 				couch.SetDown(true)
 				if code := writes(); code != http.StatusServiceUnavailable {
 					t.Fatalf("the write gets %d without CouchDB", code)
@@ -60,7 +50,7 @@ func TestAcknowledgedJobRunsAgainAfterAnOutageOfCouchDB(t *testing.T) {
 				require.NoError(t, d.Ack(false), "acknowledge")
 			}
 
-			expectNextJob(w, jobs, 1)
+			harness.ExpectNextJob(w, jobs, 1)
 		})
 	}
 }
@@ -85,25 +75,25 @@ func TestRejectedJobRunsAgainOnlyAfterAnOutageOfCouchDB(t *testing.T) {
 				require.NoError(t, err)
 				return answer.Code
 			}
-			publishJobs(w, w.Queue, "x", "x", "x")
-			_, jobs := startConsumer(s, w.Queue, 1)
+			harness.PublishJobs(w, w.Queue, "x", "x", "x")
+			_, jobs := harness.StartConsumer(s, w.Queue, 1)
 
-			d := expectNextJob(w, jobs, 0)
+			d := harness.ExpectNextJob(w, jobs, 0)
 			couch.SetDown(true)
 			require.Equal(t, http.StatusServiceUnavailable, writes("first-run"))
 			require.NoError(t, rejects(d))
-			waitForJobStatus(s, "when CouchDB responds again")
+			harness.WaitForJobStatus(s, "when CouchDB responds again")
 
 			couch.SetDown(false)
-			d = expectNextJob(w, jobs, 0)
+			d = harness.ExpectNextJob(w, jobs, 0)
 			require.Equal(t, http.StatusCreated, writes("second-run"))
 			require.NoError(t, d.Ack(false))
 			w.Direct(http.MethodGet, "/second-run", "", http.StatusOK)
 
-			d = expectNextJob(w, jobs, 1)
+			d = harness.ExpectNextJob(w, jobs, 1)
 			require.Equal(t, http.StatusInternalServerError, writes("bad"))
 			require.NoError(t, rejects(d))
-			expectNextJob(w, jobs, 2)
+			harness.ExpectNextJob(w, jobs, 2)
 		})
 	}
 }
@@ -116,8 +106,8 @@ func cutRegistryBetweenJobs(t *testing.T, w *harness.World) (*harness.Sidecar, *
 	s := w.Start("plain", "FENCERIDER_REGISTRY_URL="+url, "FENCERIDER_TTL_DEFAULT=30s")
 	s.WaitReady()
 	w.QueueJobs("x", "x")
-	_, jobs := startConsumer(s, w.Queue+"-jobs", 1)
-	first := awaitJob(w, jobs)
+	_, jobs := harness.StartConsumer(s, w.Queue+"-jobs", 1)
+	first := harness.AwaitJob(w, jobs)
 	s.MustPut("x", `{"target":"x"}`)
 	registry.SetDown(true)
 	require.NoError(t, first.Ack(false))
@@ -128,7 +118,7 @@ func TestJobsContinueWhileTheRegistryIsUnreachable(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	s, _, jobs := cutRegistryBetweenJobs(t, w)
-	awaitJob(w, jobs)
+	harness.AwaitJob(w, jobs)
 	s.MustPut("y", `{"target":"x"}`)
 }
 
@@ -139,20 +129,20 @@ func TestOnlyTheFirstJobOfAShardWaitsForTheRegistry(t *testing.T) {
 	registry, url := harness.Link(t, w.Couch)
 	s := w.Start("plain", "FENCERIDER_REGISTRY_URL="+url, "FENCERIDER_TTL_DEFAULT=30s")
 	s.WaitReady()
-	_, jobs := startConsumer(s, w.Queue, 1)
+	_, jobs := harness.StartConsumer(s, w.Queue, 1)
 	runsNewKeys := func(prefix string, n int) {
 		for i := range n {
-			publishJobs(w, w.Queue, fmt.Sprint(prefix, i))
-			require.NoError(t, awaitJob(w, jobs).Ack(false))
+			harness.PublishJobs(w, w.Queue, fmt.Sprint(prefix, i))
+			require.NoError(t, harness.AwaitJob(w, jobs).Ack(false))
 		}
 	}
 
 	registry.SetDown(true)
-	publishJobs(w, w.Queue, "first")
-	waitForJobStatus(s, "failed to acquire the lease")
+	harness.PublishJobs(w, w.Queue, "first")
+	harness.WaitForJobStatus(s, "failed to acquire the lease")
 
 	registry.SetDown(false)
-	require.NoError(t, awaitJob(w, jobs).Ack(false))
+	require.NoError(t, harness.AwaitJob(w, jobs).Ack(false))
 	runsNewKeys("each-shard-", 100)
 
 	registry.SetDown(true)
@@ -175,7 +165,7 @@ func TestNoJobOfFormat2IsDeliveredWhileTheRegistryIsUnreachable(t *testing.T) {
 	})
 
 	registry.SetDown(false)
-	awaitJob(w, jobs)
+	harness.AwaitJob(w, jobs)
 	s.MustPut("y", `{"target":"x"}`)
 }
 
@@ -187,22 +177,22 @@ func TestTimedOutJobGetsALongerTimeout(t *testing.T) {
 	s.WaitReady()
 
 	w.QueueJobs("x")
-	_, jobs := startConsumer(s, w.Queue+"-jobs", 1)
-	first := awaitJob(w, jobs)
+	_, jobs := harness.StartConsumer(s, w.Queue+"-jobs", 1)
+	first := harness.AwaitJob(w, jobs)
 	w.WaitForRelease("x")
 
 	const limit = "exceeded its timeout of 3s (FENCERIDER_LEND_HOLD)"
 	if r, err := s.Put("x", `{"target":"x"}`); err != nil || r.Header.Get("Fencerider-Code") != "lease_lost" || !strings.Contains(r.Body, limit) {
 		t.Errorf("the refusal does not name the limit: %v %+v", err, r)
 	}
-	waitForJobStatus(s, limit)
+	harness.WaitForJobStatus(s, limit)
 	leasetest.Eventually(t, "the log and `why` name the limit", func() bool {
-		_, why := harness.ExitCode(w.Command(clientSettings(s), "why", "x"))
+		_, why := harness.ExitCode(w.Command(harness.ClientSettings(s), "why", "x"))
 		return strings.Contains(why, limit) && strings.Contains(s.Logs(), limit)
 	})
 
 	require.NoError(t, first.Ack(false), "acknowledge")
-	awaitJob(w, jobs)
+	harness.AwaitJob(w, jobs)
 	if status := s.StatusJSON(t); !strings.Contains(status, "the timeout is extended to 9s") {
 		t.Errorf("the retry has no more time: %s", status)
 	}
@@ -217,10 +207,10 @@ func TestJobThatHasOnlyWaitedIsNotRedelivered(t *testing.T) {
 	a.WaitReady()
 	b.WaitReady()
 
-	publishJobs(w, w.Queue, "x", "x")
-	first, jobs := startConsumer(a, w.Queue, 1)
-	running := expectNextJob(w, jobs, 0)
-	second, _ := startConsumer(b, w.Queue, 1)
+	harness.PublishJobs(w, w.Queue, "x", "x")
+	first, jobs := harness.StartConsumer(a, w.Queue, 1)
+	running := harness.ExpectNextJob(w, jobs, 0)
+	second, _ := harness.StartConsumer(b, w.Queue, 1)
 	leasetest.Eventually(t, "the store knows of the waiting job", func() bool {
 		n, err := w.Admin.Do(t.Context(), w.Admin.B().Exists().Key(w.ValkeyKeys("turns", harness.Identity(t, "x"))...).Build()).AsInt64()
 		return err == nil && n > 0
@@ -229,12 +219,12 @@ func TestJobThatHasOnlyWaitedIsNotRedelivered(t *testing.T) {
 	if err := second.Close(); err != nil || running.Ack(false) != nil {
 		t.Fatalf("end the second worker, and the first job: %v", err)
 	}
-	if expectNextJob(w, jobs, 1).Redelivered {
+	if harness.ExpectNextJob(w, jobs, 1).Redelivered {
 		t.Error("a job that no worker has had is redelivered")
 	}
 
 	_ = first.Close()
-	if _, jobs = startConsumer(b, w.Queue, 1); !expectNextJob(w, jobs, 1).Redelivered {
+	if _, jobs = harness.StartConsumer(b, w.Queue, 1); !harness.ExpectNextJob(w, jobs, 1).Redelivered {
 		t.Error("a job that a worker has had is not redelivered")
 	}
 }
@@ -248,13 +238,13 @@ func TestStaleAttemptEndsWithItsWorkerProcess(t *testing.T) {
 	a.WaitReady()
 	b.WaitReady()
 
-	publishJobs(w, w.Queue, "x")
+	harness.PublishJobs(w, w.Queue, "x")
 	address := strings.TrimSuffix(harness.WithHost(w.AMQP, a.AMQP), "/")
 	// The job kills its worker.
 	_ = exec.CommandContext(t.Context(), "amqp-consume", "-u", address, "-q", w.Queue, "--", "sh", "-c", "kill -9 $PPID").Run()
 	finishOneJob(b)
 
-	publishJobs(w, w.Queue, "x")
+	harness.PublishJobs(w, w.Queue, "x")
 	finishOneJob(a)
 	assertCounter(w, 2)
 }
@@ -268,9 +258,9 @@ func TestConflictDoesNotClearARefusedWrite(t *testing.T) {
 	s.WaitReady()
 	w.Direct(http.MethodPut, "/x", `{"target":"x"}`, http.StatusCreated)
 
-	publishJobs(w, w.Queue, "x", "x")
-	_, jobs := startConsumer(s, w.Queue, 1)
-	d := expectNextJob(w, jobs, 0)
+	harness.PublishJobs(w, w.Queue, "x", "x")
+	_, jobs := harness.StartConsumer(s, w.Queue, 1)
+	d := harness.ExpectNextJob(w, jobs, 0)
 
 	for _, code := range []int{http.StatusServiceUnavailable, http.StatusConflict} {
 		couch.SetDown(code == http.StatusServiceUnavailable)
@@ -281,5 +271,5 @@ func TestConflictDoesNotClearARefusedWrite(t *testing.T) {
 	}
 
 	require.NoError(t, d.Ack(false), "acknowledge")
-	expectNextJob(w, jobs, 0)
+	harness.ExpectNextJob(w, jobs, 0)
 }

@@ -1,11 +1,8 @@
 package e2e
 
 import (
-	"bufio"
-	"encoding/json"
 	"net"
 	"net/http"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
@@ -17,12 +14,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
-
-// leaseOf returns the lease id in an event.
-func leaseOf(event map[string]any) any {
-	l, _ := event["lease"].(map[string]any)
-	return l["lease_id"]
-}
 
 func TestWorkerIsNotifiedOfInvalidationWithoutARenewal(t *testing.T) {
 	t.Parallel()
@@ -38,7 +29,7 @@ func TestWorkerIsNotifiedOfInvalidationWithoutARenewal(t *testing.T) {
 			l := w.InvalidateLease(harness.Identity(t, "taken-"+reason), to)
 			e := harness.WaitForEvent(t, events, "lease_lost")
 			assert.Equal(t, reason, e["reason"], "%v", e)
-			assert.Equal(t, l.LeaseID, leaseOf(e), "%v", e)
+			assert.Equal(t, l.LeaseID, harness.LeaseIDOfEvent(e), "%v", e)
 		})
 	}
 }
@@ -56,27 +47,7 @@ func TestRenewalCompensatesForABrokenSubscription(t *testing.T) {
 	l := w.InvalidateLease(harness.Identity(t, "cut-off"), leaseclient.StateRevoked)
 	cut.SetDown(false)
 	e := harness.WaitForEvent(t, events, "lease_lost")
-	assert.Equal(t, l.LeaseID, leaseOf(e), "%v", e)
-}
-
-// auditRecords returns the events of a type from a sidecar's audit file.
-func auditRecords(t *testing.T, file, kind string) []map[string]any {
-	t.Helper()
-	f, err := os.Open(file)
-	require.NoError(t, err)
-	defer f.Close()
-	var out []map[string]any
-	sc := bufio.NewScanner(f)
-	for sc.Scan() {
-		var e map[string]any
-		if err := json.Unmarshal(sc.Bytes(), &e); err != nil {
-			t.Fatalf("a line is no JSON: %v: %s", err, sc.Text())
-		}
-		if e["event_type"] == kind {
-			out = append(out, e)
-		}
-	}
-	return out
+	assert.Equal(t, l.LeaseID, harness.LeaseIDOfEvent(e), "%v", e)
 }
 
 func TestRefusedCommitsAreAudited(t *testing.T) {
@@ -99,9 +70,9 @@ func TestRefusedCommitsAreAudited(t *testing.T) {
 	}
 	w.Direct(http.MethodGet, "/stale", "", http.StatusNotFound)
 
-	leasetest.Eventually(t, "both refusals are in the file", func() bool { return len(auditRecords(t, file, "target_lease_commit_rejected")) >= 2 })
+	leasetest.Eventually(t, "both refusals are in the file", func() bool { return len(harness.AuditRecords(t, file, "target_lease_commit_rejected")) >= 2 })
 	adapters := map[any]bool{}
-	for _, e := range auditRecords(t, file, "target_lease_commit_rejected") {
+	for _, e := range harness.AuditRecords(t, file, "target_lease_commit_rejected") {
 		adapters[e["adapter"]] = true
 		assert.Equal(t, "lease_lost", e["code"], "%v", e)
 		assert.Equal(t, "stale", e["class"], "%v", e)
@@ -137,7 +108,7 @@ func TestWorkerStopReportIsShownAndRecorded(t *testing.T) {
 	}
 
 	leasetest.Eventually(t, "it is recorded", func() bool {
-		es := auditRecords(t, file, "target_lease_acknowledge")
+		es := harness.AuditRecords(t, file, "target_lease_acknowledge")
 		return len(es) == 1 && es[0]["lease_id"] == l.LeaseID && es[0]["code"] == "loss_acknowledged" && es[0]["target_id"] == "target"
 	})
 	out, err := exec.Command("curl", "-s", "--unix-socket", filepath.Join(s.Dir, "s", "control.sock"), "http://x/v1/status").Output()

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
-	"net/url"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -15,77 +14,24 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
-	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
-
-// sharedLockWorld is a corner whose sidecars share their locks with StarIntel.
-type sharedLockWorld struct {
-	*harness.World
-	star leasetest.StarIntel
-	// setting switches it on.
-	setting string
-}
-
-// newSharedLockWorld makes the corner. The namespace was made by a build that may not know the setting.
-func newSharedLockWorld(t testing.TB, build string) *sharedLockWorld {
-	t.Helper()
-	w := harness.NewWorldWithBuild(t, build)
-	star := leasetest.StarIntel{Client: w.Admin, Prefix: leasetest.StarIntelPrefix}
-	u, err := url.Parse(star.User(t, "deploy/valkey/users-starintel.acl", w.Valkey.String()))
-	require.NoError(t, err)
-	w.Valkey = u
-	return &sharedLockWorld{World: w, star: star, setting: "FENCERIDER_STARINTEL_PREFIX=" + star.Prefix}
-}
-
-// identity names a target of this test alone: StarIntel's keys are outside the namespaces.
-func (w *sharedLockWorld) identity(target string) leaseclient.Identity {
-	w.T.Helper()
-	id, err := leaseclient.Identity{TenantID: "tenant", ProgramID: "program", TargetNamespace: "ns", TargetID: w.Namespace + "-" + target, ActorName: "actor"}.Normalize()
-	require.NoError(w.T, err)
-	return id
-}
-
-// grant has StarIntel take a target.
-func (w *sharedLockWorld) grant(id leaseclient.Identity, ttl time.Duration) *leasetest.StarIntelLease {
-	w.T.Helper()
-	l, err := w.star.Acquire(w.T.Context(), id, "prn_star", ttl)
-	require.NoError(w.T, err, "StarIntel acquires")
-	return l
-}
-
-// endLease has StarIntel end a lease.
-func (w *sharedLockWorld) endLease(l *leasetest.StarIntelLease) {
-	w.T.Helper()
-	if gone, err := w.star.End(w.T.Context(), l); err != nil || !gone {
-		w.T.Fatalf("StarIntel ends its lease: %v %v", gone, err)
-	}
-}
-
-// starIntelHolder reads who has a target at StarIntel.
-func (w *sharedLockWorld) starIntelHolder(id leaseclient.Identity) *leasetest.StarIntelLease {
-	w.T.Helper()
-	l, err := w.star.Lease(w.T.Context(), id)
-	require.NoError(w.T, err)
-	return l
-}
 
 // TestWorkUnderALeaseOfStarIntel: a worker has its sidecar adopt the lease that came with its
 // target. Its writes carry that lease's token, the sidecar keeps the lease alive in both places,
 // and when StarIntel takes it away the worker is told and its writes are refused.
 func TestWorkUnderALeaseOfStarIntel(t *testing.T) {
 	t.Parallel()
-	w := newSharedLockWorld(t, "guarded")
-	s := w.Start("guarded", w.setting)
+	w := harness.NewSharedLockWorld(t, "guarded")
+	s := w.Start("guarded", w.Setting)
 	s.WaitReady()
-	id := w.identity("one")
+	id := w.Identity("one")
 	// The command that adopts the lease is done before it expires.
 	const ttl = 10 * time.Second
-	l := w.grant(id, ttl)
+	l := w.Grant(id, ttl)
 	adopt := fmt.Sprintf(`{"target_id":%q,"lease_id":%q,"fencing_token":%d,"execution_id":%q}`, id.TargetID, l.LeaseID, l.Token, l.ExecutionID)
 	if r := s.Control("/v1/leases/adopt-starintel", strings.Replace(adopt, l.LeaseID, "01KOTHER", 1)); r.Code != http.StatusConflict {
 		t.Errorf("another lease id: %+v", r)
@@ -105,7 +51,7 @@ func TestWorkUnderALeaseOfStarIntel(t *testing.T) {
 		k.MustPublish(fmt.Sprint("message ", i))
 		retry.Sleep(t.Context(), 200*time.Millisecond)
 	}
-	if f := w.starIntelHolder(id); f == nil || f.LeaseID != l.LeaseID || f.ExpiresAt <= l.ExpiresAt || f.PrincipalID != "prn_star" {
+	if f := w.StarIntelHolder(id); f == nil || f.LeaseID != l.LeaseID || f.ExpiresAt <= l.ExpiresAt || f.PrincipalID != "prn_star" {
 		t.Fatalf("StarIntel has %+v", f)
 	}
 	for _, m := range w.DrainQueue() {
@@ -113,7 +59,7 @@ func TestWorkUnderALeaseOfStarIntel(t *testing.T) {
 			t.Fatalf("%s has the stamp %v", m.Body, m.Headers)
 		}
 	}
-	w.endLease(w.starIntelHolder(id))
+	w.EndLease(w.StarIntelHolder(id))
 	waitForLeaseEndEvent(t, events, ttl)
 	if !k.PublishFails("late") {
 		t.Error("a write under StarIntel's former lease was accepted")
@@ -121,8 +67,8 @@ func TestWorkUnderALeaseOfStarIntel(t *testing.T) {
 
 	// The worker gives such a lease back in both places, and a sidecar that ends leaves it.
 	for _, release := range []bool{true, false} {
-		id := w.identity(fmt.Sprint("release-", release))
-		l := w.grant(id, time.Minute)
+		id := w.Identity(fmt.Sprint("release-", release))
+		l := w.Grant(id, time.Minute)
 		if r := s.Control("/v1/leases/adopt-starintel", fmt.Sprintf(`{"target_id":%q,"lease_id":%q,"fencing_token":%d}`, id.TargetID, l.LeaseID, l.Token)); r.Code != http.StatusOK {
 			t.Fatalf("adopt: %+v", r)
 		}
@@ -133,7 +79,7 @@ func TestWorkUnderALeaseOfStarIntel(t *testing.T) {
 		} else {
 			s.Stop()
 		}
-		if f := w.starIntelHolder(id); (f == nil) != release {
+		if f := w.StarIntelHolder(id); (f == nil) != release {
 			t.Errorf("released %v: StarIntel has %+v", release, f)
 		}
 	}
@@ -143,18 +89,18 @@ func TestWorkUnderALeaseOfStarIntel(t *testing.T) {
 // the lease's TTL.
 func TestWorkerIsNotifiedOfLeaseRevokedAtStarIntel(t *testing.T) {
 	t.Parallel()
-	w := newSharedLockWorld(t, "guarded")
-	s := w.Start("guarded", w.setting)
+	w := harness.NewSharedLockWorld(t, "guarded")
+	s := w.Start("guarded", w.Setting)
 	s.WaitReady()
 	events := s.Events()
-	id := w.identity("one")
+	id := w.Identity("one")
 	// Two thirds of the TTL are left for the delays of a busy machine.
 	const ttl = 10 * time.Second
 	if r := s.Control("/v1/leases/acquire", fmt.Sprintf(`{"target_id":%q,"ttl_ms":%d}`, id.TargetID, ttl.Milliseconds())); r.Code != http.StatusOK {
 		t.Fatalf("acquire: %+v", r)
 	}
 	harness.WaitForEvent(t, events, "lease_acquired")
-	w.endLease(w.starIntelHolder(id))
+	w.EndLease(w.StarIntelHolder(id))
 	waitForLeaseEndEvent(t, events, ttl)
 }
 
@@ -190,10 +136,10 @@ func TestSharedLockIsEnabledSidecarBySidecar(t *testing.T) {
 	for _, release := range harness.SupportedReleases(t) {
 		t.Run(release, func(t *testing.T) {
 			t.Parallel()
-			w := newSharedLockWorld(t, release)
-			id := w.identity("one")
+			w := harness.NewSharedLockWorld(t, release)
+			id := w.Identity("one")
 			sidecars := map[string]*harness.Sidecar{
-				"released": w.Start(release), "without": w.Start(harness.Current().Build), "with": w.Start(harness.Current().Build, w.setting), "too": w.Start(harness.Current().Build, w.setting),
+				"released": w.Start(release), "without": w.Start(harness.Current().Build), "with": w.Start(harness.Current().Build, w.Setting), "too": w.Start(harness.Current().Build, w.Setting),
 			}
 			for _, s := range sidecars {
 				s.WaitReady()
@@ -236,7 +182,7 @@ func TestSharedLockIsEnabledSidecarBySidecar(t *testing.T) {
 						}
 						note(who, a.Lease.Token)
 						if strings.HasPrefix(who, "t") || who == "with" {
-							if f := w.starIntelHolder(id); f != nil && f.LeaseID != a.Lease.ID && f.PrincipalID == "prn_star" {
+							if f := w.StarIntelHolder(id); f != nil && f.LeaseID != a.Lease.ID && f.PrincipalID == "prn_star" {
 								t.Errorf("%s has the target while StarIntel has it: %+v", who, f)
 							}
 						}
@@ -248,10 +194,10 @@ func TestSharedLockIsEnabledSidecarBySidecar(t *testing.T) {
 			}
 			work.Go(func() {
 				for !enough() && !t.Failed() && time.Now().Before(end) {
-					l, err := w.star.Acquire(t.Context(), id, "prn_star", time.Minute)
+					l, err := w.StarIntel.Acquire(t.Context(), id, "prn_star", time.Minute)
 					if err == nil {
 						note("StarIntel", l.Token)
-						w.endLease(l)
+						w.EndLease(l)
 					} else if !errors.Is(err, leasetest.ErrHeld) {
 						t.Error(err)
 					}
@@ -273,19 +219,19 @@ func TestSharedLockIsEnabledSidecarBySidecar(t *testing.T) {
 // TestStarIntelOnAClusterIsRefusedAtTheStart with the reason.
 func TestStarIntelOnAClusterIsRefusedAtTheStart(t *testing.T) {
 	t.Parallel()
-	w := newSharedLockWorld(t, "guarded")
+	w := harness.NewSharedLockWorld(t, "guarded")
 	u := *w.Valkey
 	u.RawQuery = "cluster=true"
-	out, err := w.Command([]string{"FENCERIDER_VALKEY_URL=" + u.String(), w.setting, "FENCERIDER_SOCKET_DIR=" + t.TempDir()}, "run").CombinedOutput()
+	out, err := w.Command([]string{"FENCERIDER_VALKEY_URL=" + u.String(), w.Setting, "FENCERIDER_SOCKET_DIR=" + t.TempDir()}, "run").CombinedOutput()
 	assert.Error(t, err, "%s", out)
 	assert.Contains(t, string(out), "different hash slots", "%v", err)
 	// The user of the list without StarIntel's keys.
 	plain := leasetest.Service(t, "FENCERIDER_TEST_VALKEY_URL")
-	out, _ = w.Command([]string{"FENCERIDER_VALKEY_URL=" + plain, w.setting}, "doctor").CombinedOutput()
+	out, _ = w.Command([]string{"FENCERIDER_VALKEY_URL=" + plain, w.Setting}, "doctor").CombinedOutput()
 	if !strings.Contains(string(out), "users-starintel.acl") {
 		t.Errorf("doctor says\n%s", out)
 	}
-	out, _ = w.Command([]string{w.setting}, "doctor").CombinedOutput()
+	out, _ = w.Command([]string{w.Setting}, "doctor").CombinedOutput()
 	if !strings.Contains(string(out), "lease store: StarIntel") {
 		t.Errorf("doctor says\n%s", out)
 	}

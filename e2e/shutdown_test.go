@@ -19,16 +19,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// startPartialPut sends a PUT with only the first part of its body.
-func startPartialPut(s *harness.Sidecar, path string, length int, half string) net.Conn {
-	s.World.T.Helper()
-	c, err := net.Dial("tcp", s.Couch)
-	require.NoError(s.World.T, err)
-	s.World.T.Cleanup(func() { _ = c.Close() })
-	fmt.Fprintf(c, "PUT /%s/%s HTTP/1.1\r\nHost: couch\r\nAuthorization: %s\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s", s.World.DB, path, s.World.BasicAuthHeader(), length, half)
-	return c
-}
-
 // TestShutdownFinishesInFlightRequests ends a sidecar during an upload and a series of publishes. It
 // must finish the upload and every accepted message.
 func TestShutdownFinishesInFlightRequests(t *testing.T) {
@@ -36,7 +26,7 @@ func TestShutdownFinishesInFlightRequests(t *testing.T) {
 	w := harness.NewWorld(t)
 	s := w.StartWithLease("guarded", "target")
 	first, second := `{"text":"`+strings.Repeat("a", 100_000), strings.Repeat("b", 100_000)+`"}`
-	upload := startPartialPut(s, "doc", len(first)+len(second), first)
+	upload := harness.StartPartialPut(s, "doc", len(first)+len(second), first)
 
 	// This client has an idle connection, which must not delay the end.
 	idle, err := net.Dial("tcp", s.Couch)
@@ -126,7 +116,7 @@ func TestShutdownRespectsItsTimeout(t *testing.T) {
 		"FENCERIDER_AUDIT_FILE="+filepath.Join(t.TempDir(), "audit"))
 	// The clients are an upload that stops in the middle, a feed that never ends, a reader of
 	// events that does not read, and a publisher that gets no confirms.
-	startPartialPut(s, "doc", 1<<20, "{")
+	harness.StartPartialPut(s, "doc", 1<<20, "{")
 	feed, err := net.Dial("tcp", s.Couch)
 	require.NoError(t, err)
 	defer func() { _ = feed.Close() }()

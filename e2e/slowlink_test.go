@@ -22,7 +22,7 @@ func TestUnfencedMessageOnASlowLinkOutlastsItsPublisher(t *testing.T) {
 	publisher, socket := publisherWithSocket(t, s)
 
 	link.Throttle(32<<10, 125*time.Millisecond) // the message takes 8 s, which is longer than a heartbeat
-	require.NoError(t, publisher.Publish("", w.Queue, false, false, amqp091.Publishing{Body: make([]byte, 2*mib)}))
+	require.NoError(t, publisher.Publish("", w.Queue, false, false, amqp091.Publishing{Body: make([]byte, 2*harness.MiB)}))
 	require.NoError(t, socket.Close())
 
 	leasetest.Eventually(t, "the message arrives", func() bool { return w.QueueDepth(w.Queue) == 1 })
@@ -40,7 +40,7 @@ func TestUnfencedMessageOnASlowLinkDelaysNoShutdown(t *testing.T) {
 	onItsWay := link.Seen("last words")
 	link.Throttle(1<<10, 250*time.Millisecond) // the message takes two minutes
 	defer link.Throttle(0, 0)
-	require.NoError(t, publisher.Publish("", w.Queue, false, false, amqp091.Publishing{Type: "last words", Body: make([]byte, mib/2)}))
+	require.NoError(t, publisher.Publish("", w.Queue, false, false, amqp091.Publishing{Type: "last words", Body: make([]byte, harness.MiB/2)}))
 	require.NoError(t, socket.Close())
 	require.True(t, harness.WaitForSignal(onItsWay), "the message is on its way")
 

@@ -61,16 +61,16 @@ func TestSlowWriteWithoutABodyKeepsItsConnection(t *testing.T) {
 		t.Run(slow.name, func(t *testing.T) {
 			t.Parallel()
 			const timeout = 3 * time.Second
-			j := startWatchedJob(t, "", "FENCERIDER_WRITE_TIMEOUT="+timeout.String())
+			j := harness.StartWatchedJob(t, "", "FENCERIDER_WRITE_TIMEOUT="+timeout.String())
 			j.MustPut("x", `{"target":"x"}`)
 			path := fmt.Sprint(slow.path, "?rev=", j.World.Get("x")["_rev"])
 			c := dialKeepAlive(j.Sidecar)
 
 			// A job's write waits for the store beyond its time limit.
-			j.store.SetDown(true)
+			j.StoreLink.SetDown(true)
 			c.send(slow.method, path, "")
 			require.Equal(t, http.StatusServiceUnavailable, c.status())
-			j.store.SetDown(false)
+			j.StoreLink.SetDown(false)
 			j.WaitReady()
 
 			c.send(http.MethodGet, "/_changes?feed=longpoll&since=now&timeout=1500", "") // a quick request can outrun its cancellation

@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -20,40 +18,10 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// clientSettings returns the settings of a command that talks to a sidecar.
-func clientSettings(s *harness.Sidecar) []string {
-	return []string{"FENCERIDER_SOCKET_DIR=" + filepath.Join(s.Dir, "s"), "FENCERIDER_ADMIN_LISTEN=" + s.Admin}
-}
-
-// waitForJobStatus waits until `fencerider status` has a text.
-func waitForJobStatus(s *harness.Sidecar, text string) {
-	s.World.T.Helper()
-	leasetest.Eventually(s.World.T, "the status says "+text, func() bool { return statusHas(s, text) })
-}
-
-func statusHas(s *harness.Sidecar, text string) bool {
-	_, out := harness.ExitCode(s.World.Command(clientSettings(s), "status"))
-	return strings.Contains(out, text)
-}
-
-// awaitJob returns the next delivery.
-func awaitJob(w *harness.World, jobs <-chan amqp091.Delivery) amqp091.Delivery {
-	w.T.Helper()
-	select {
-	case d, ok := <-jobs:
-		if ok {
-			return d
-		}
-	case <-time.After(30 * time.Second):
-	}
-	w.T.Fatal("no job has come")
-	return amqp091.Delivery{}
-}
-
 // finishJob counts a job and acknowledges it.
 func finishJob(s *harness.Sidecar, d amqp091.Delivery) {
 	s.World.T.Helper()
-	r, err := incrementCounter(s, decodeJob(s.World.T, d), 0)
+	r, err := harness.IncrementCounter(s, harness.DecodeJob(s.World.T, d), 0)
 	require.NoError(s.World.T, err, "%s", d.Body)
 	require.Equal(s.World.T, http.StatusCreated, r.Code, "%s: %+v", d.Body, r)
 	require.NoError(s.World.T, d.Ack(false), "%s: %+v", d.Body, r)
@@ -62,8 +30,8 @@ func finishJob(s *harness.Sidecar, d amqp091.Delivery) {
 // finishOneJob does one job on a channel of its own.
 func finishOneJob(s *harness.Sidecar) {
 	s.World.T.Helper()
-	ch, jobs := startConsumer(s, s.World.Queue, 1)
-	finishJob(s, awaitJob(s.World, jobs))
+	ch, jobs := harness.StartConsumer(s, s.World.Queue, 1)
+	finishJob(s, harness.AwaitJob(s.World, jobs))
 	_ = ch.Close()
 }
 
@@ -86,35 +54,35 @@ func TestStaleAttemptNeverWritesUnderALaterLease(t *testing.T) {
 			a.WaitReady()
 			b.WaitReady()
 
-			publishJobs(w, w.Queue, "x")
-			ch, jobs := startConsumer(a, w.Queue, 1)
-			old := awaitJob(w, jobs)
+			harness.PublishJobs(w, w.Queue, "x")
+			ch, jobs := harness.StartConsumer(a, w.Queue, 1)
+			old := harness.AwaitJob(w, jobs)
 
 			if sig != 0 {
 				a.SignalAndWait(sig)
-				a = restartSidecar(a)
+				a = harness.RestartSidecar(a)
 				a.WaitReady()
 			}
 			_ = ch.Close()
 			finishOneJob(b)
 
-			publishJobs(w, w.Queue, "x")
-			_, jobs = startConsumer(a, w.Queue, 1)
-			waitForJobStatus(a, "blocked by a stale attempt")
-			if r, err := incrementCounter(a, decodeJob(t, old), 0); err != nil || r.Header.Get("Fencerider-Code") != "lease_lost" {
+			harness.PublishJobs(w, w.Queue, "x")
+			_, jobs = harness.StartConsumer(a, w.Queue, 1)
+			harness.WaitForJobStatus(a, "blocked by a stale attempt")
+			if r, err := harness.IncrementCounter(a, harness.DecodeJob(t, old), 0); err != nil || r.Header.Get("Fencerider-Code") != "lease_lost" {
 				t.Errorf("the late write: %v %+v", err, r)
 			}
 			assertCounter(w, 1)
 
 			if sig == syscall.SIGTERM {
-				n, text := harness.ExitCode(w.Command(clientSettings(a), "begin"))
+				n, text := harness.ExitCode(w.Command(harness.ClientSettings(a), "begin"))
 				require.Zero(t, n, text)
-				_, jobs = startConsumer(a, w.Queue, 1)
+				_, jobs = harness.StartConsumer(a, w.Queue, 1)
 			} else {
 				_, conn := a.DialEvents()
 				fmt.Fprintf(conn, "{\"ack\":%q}\n", old.Headers["x-fencerider-job-lease"])
 			}
-			finishJob(a, awaitJob(w, jobs))
+			finishJob(a, harness.AwaitJob(w, jobs))
 			assertCounter(w, 2)
 		})
 	}
@@ -130,19 +98,19 @@ func TestStaleAttemptNeverWritesAfterAReplicaThatGotItsToken(t *testing.T) {
 	empty := own.BackupAndRestart()
 	a := w.Start("guarded")
 	a.WaitReady()
-	publishJobs(w, w.Queue, "x")
-	ch, jobs := startConsumer(a, w.Queue, 1)
-	old := awaitJob(w, jobs)
+	harness.PublishJobs(w, w.Queue, "x")
+	ch, jobs := harness.StartConsumer(a, w.Queue, 1)
+	old := harness.AwaitJob(w, jobs)
 	_ = ch.Close()
 	w.WaitForRelease("x")
 
 	own.Restore(empty)
 	b := w.Start("guarded")
 	b.WaitReady()
-	ch, jobs = startConsumer(b, w.Queue, 1)
-	again := awaitJob(w, jobs)
+	ch, jobs = harness.StartConsumer(b, w.Queue, 1)
+	again := harness.AwaitJob(w, jobs)
 	leasetest.Eventually(t, "the store accepts writes", func() bool {
-		r, err := incrementCounter(b, decodeJob(t, again), 0)
+		r, err := harness.IncrementCounter(b, harness.DecodeJob(t, again), 0)
 		return err == nil && r.Code == http.StatusCreated
 	})
 	if err := again.Ack(false); err != nil || w.DocumentToken("x") != 1 {
@@ -151,13 +119,13 @@ func TestStaleAttemptNeverWritesAfterAReplicaThatGotItsToken(t *testing.T) {
 	w.WaitForRelease("x")
 	_ = ch.Close()
 
-	publishJobs(w, w.Queue, "x")
-	startConsumer(a, w.Queue, 1)
+	harness.PublishJobs(w, w.Queue, "x")
+	harness.StartConsumer(a, w.Queue, 1)
 	leasetest.Eventually(t, "the next job is handed out or blocked", func() bool {
 		status := a.StatusJSON(t)
 		return strings.Contains(status, "blocked by a stale attempt") || strings.Contains(status, `"state":"in_hand"`)
 	})
-	if r, err := incrementCounter(a, decodeJob(t, old), 0); err != nil || r.Header.Get("Fencerider-Code") != "lease_lost" {
+	if r, err := harness.IncrementCounter(a, harness.DecodeJob(t, old), 0); err != nil || r.Header.Get("Fencerider-Code") != "lease_lost" {
 		t.Errorf("the late write: %v %+v", err, r)
 	}
 	assertCounter(w, 1)
@@ -172,16 +140,16 @@ func TestSingleReplicaRetriesOnlyTheJobThatLostItsLease(t *testing.T) {
 	s := w.Start("guarded", "FENCERIDER_AMQP_URL="+url)
 	s.WaitReady()
 
-	publishJobs(w, w.Queue, "x", "x", "x")
-	_, jobs := startConsumer(s, w.Queue, 1)
-	old := awaitJob(w, jobs)
+	harness.PublishJobs(w, w.Queue, "x", "x", "x")
+	_, jobs := harness.StartConsumer(s, w.Queue, 1)
+	old := harness.AwaitJob(w, jobs)
 
 	broker.Cut()
-	_, jobs = startConsumer(s, w.Queue, 1)
-	finishJob(s, awaitJob(w, jobs))
+	_, jobs = harness.StartConsumer(s, w.Queue, 1)
+	finishJob(s, harness.AwaitJob(w, jobs))
 
-	waitForJobStatus(s, "blocked by a stale attempt")
-	if r, err := incrementCounter(s, decodeJob(t, old), 0); err != nil || r.Header.Get("Fencerider-Code") != "lease_lost" {
+	harness.WaitForJobStatus(s, "blocked by a stale attempt")
+	if r, err := harness.IncrementCounter(s, harness.DecodeJob(t, old), 0); err != nil || r.Header.Get("Fencerider-Code") != "lease_lost" {
 		t.Errorf("the late write: %v %+v", err, r)
 	}
 	if !strings.Contains(s.Logs(), "this worker has no supervisor to restart it") {
@@ -191,47 +159,15 @@ func TestSingleReplicaRetriesOnlyTheJobThatLostItsLease(t *testing.T) {
 	_, conn := s.DialEvents()
 	fmt.Fprintf(conn, "{\"ack\":%q}\n", old.Headers["x-fencerider-job-lease"])
 	for range 2 {
-		finishJob(s, awaitJob(w, jobs))
+		finishJob(s, harness.AwaitJob(w, jobs))
 	}
 	assertCounter(w, 3)
-}
-
-// queueSupervisors returns the ways to run a worker so that its sidecar can restart it. That worker only prints "start".
-func queueSupervisors() map[string]func(t *testing.T, w *harness.World, out *harness.Output) *harness.Sidecar {
-	const script = "echo start; exec sleep 300"
-	return map[string]func(t *testing.T, w *harness.World, out *harness.Output) *harness.Sidecar{
-		"exec": func(_ *testing.T, w *harness.World, out *harness.Output) *harness.Sidecar {
-			return w.StartWith("guarded", out, []string{"exec", "--", "sh", "-c", script})
-		},
-		"follow, across a restart of the sidecar": func(_ *testing.T, w *harness.World, out *harness.Output) *harness.Sidecar {
-			s := w.Start("guarded")
-			w.StartWith("guarded", out, []string{"follow", "--", "sh", "-c", script}, clientSettings(s)...)
-			s.WaitForOutput(out, "start")
-			s.SignalAndWait(syscall.SIGKILL)
-			return restartSidecar(s)
-		},
-		"kubelet": func(t *testing.T, w *harness.World, out *harness.Output) *harness.Sidecar {
-			const token = "token-of-the-manifest"
-			s := w.Start("guarded", "FENCERIDER_SERVICE_PROBE_TOKEN="+token)
-			s.WaitReady()
-			k := &kubelet{admin: s.Admin, token: token, start: func() *exec.Cmd {
-				cmd := exec.Command("sh", "-c", script)
-				cmd.Stdout = out
-				return cmd
-			}}
-			k.startup, k.liveness = probes(t, "deploy/kubernetes/worker-with-sidecar.yaml")
-			ended := make(chan error)
-			go func() { ended <- k.run(t.Context()) }()
-			t.Cleanup(func() { <-ended })
-			return s
-		},
-	}
 }
 
 // TestStaleAttemptRestartsItsWorker plays the worker's part itself. The supervised command only tells of its starts.
 func TestStaleAttemptRestartsItsWorker(t *testing.T) {
 	t.Parallel()
-	for name, supervise := range queueSupervisors() {
+	for name, supervise := range harness.QueueSupervisors() {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			w, out := harness.NewRecommendedWorld(t, harness.WorkerLogin), &harness.Output{}
@@ -243,19 +179,19 @@ func TestStaleAttemptRestartsItsWorker(t *testing.T) {
 			b.WaitReady()
 			a.WaitForOutput(out, "start")
 
-			publishJobs(w, w.Queue+"-back", "y")
-			_, others := startConsumer(a, w.Queue+"-back", 1)
-			other := awaitJob(w, others)
+			harness.PublishJobs(w, w.Queue+"-back", "y")
+			_, others := harness.StartConsumer(a, w.Queue+"-back", 1)
+			other := harness.AwaitJob(w, others)
 
-			publishJobs(w, w.Queue, "x")
-			ch, jobs := startConsumer(a, w.Queue, 1)
-			awaitJob(w, jobs)
+			harness.PublishJobs(w, w.Queue, "x")
+			ch, jobs := harness.StartConsumer(a, w.Queue, 1)
+			harness.AwaitJob(w, jobs)
 			_ = ch.Close()
 			finishOneJob(b)
 
-			publishJobs(w, w.Queue, "x")
-			startConsumer(a, w.Queue, 1)
-			waitForJobStatus(a, "the worker will be restarted once its other jobs have finished")
+			harness.PublishJobs(w, w.Queue, "x")
+			harness.StartConsumer(a, w.Queue, 1)
+			harness.WaitForJobStatus(a, "the worker will be restarted once its other jobs have finished")
 			if out.String() != "start\n" {
 				t.Fatal("the worker was restarted under a job")
 			}
@@ -276,17 +212,17 @@ func TestFollowRestartsAQueueWorkerWhoseJobsAreUnknown(t *testing.T) {
 	w, out := harness.NewRecommendedWorld(t, harness.WorkerLogin), &harness.Output{}
 	w.WithPolicy("delivery.yaml")
 	s := w.Start("guarded", "FENCERIDER_STATE_FILE=off")
-	w.StartWith("guarded", out, []string{"follow", "--", "sh", "-c", "echo start; exec sleep 300"}, clientSettings(s)...)
+	w.StartWith("guarded", out, []string{"follow", "--", "sh", "-c", "echo start; exec sleep 300"}, harness.ClientSettings(s)...)
 	s.WaitForOutput(out, "start")
 	s.SignalAndWait(syscall.SIGKILL)
-	restartSidecar(s).WaitForOutput(out, "start\nstart\n")
+	harness.RestartSidecar(s).WaitForOutput(out, "start\nstart\n")
 }
 
 func TestFollowExitsWithoutALeaseOrAPolicy(t *testing.T) {
 	t.Parallel()
 	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	s := w.Start("guarded")
-	n, text := harness.ExitCode(w.Command(clientSettings(s), "follow", "--", "true"))
+	n, text := harness.ExitCode(w.Command(harness.ClientSettings(s), "follow", "--", "true"))
 	assert.Equal(t, 2, n, text)
 	assert.Contains(t, text, "this sidecar has no fixed key")
 }
@@ -312,10 +248,10 @@ func TestAckOfAStaleAttemptIsOrderedAfterItsMessages(t *testing.T) {
 					require.NoError(t, ch.Publish("", w.Queue, false, false, m))
 				}
 
-				publishJobs(w, w.Queue+"-jobs", "x", "x")
-				ch, jobs := startConsumer(a, w.Queue+"-jobs", 1)
-				require.NoError(t, expectNextJob(w, jobs, 0).Ack(false))
-				old := expectNextJob(w, jobs, 1)
+				harness.PublishJobs(w, w.Queue+"-jobs", "x", "x")
+				ch, jobs := harness.StartConsumer(a, w.Queue+"-jobs", 1)
+				require.NoError(t, harness.ExpectNextJob(w, jobs, 0).Ack(false))
+				old := harness.ExpectNextJob(w, jobs, 1)
 				require.NoError(t, ch.Cancel(old.ConsumerTag, false))
 				results := ch
 				if way == "another connection" {
@@ -325,8 +261,8 @@ func TestAckOfAStaleAttemptIsOrderedAfterItsMessages(t *testing.T) {
 				closed := results.NotifyClose(make(chan *amqp091.Error, 1))
 
 				w.InvalidateLease(harness.Identity(t, "x"), leaseclient.StateReleased)
-				next, jobs := startConsumer(b, w.Queue+"-jobs", 1)
-				again := expectNextJob(w, jobs, 1)
+				next, jobs := harness.StartConsumer(b, w.Queue+"-jobs", 1)
+				again := harness.ExpectNextJob(w, jobs, 1)
 				result(next, "fresh")
 				require.NoError(t, again.Ack(false))
 				require.NoError(t, next.Close())

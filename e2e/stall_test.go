@@ -23,7 +23,7 @@ func newStallFixture(t *testing.T, fenced bool) stallFixture {
 	relay := w.HeartbeatRelay()
 	s := w.Start("plain", relay.Setting, "FENCERIDER_TTL_DEFAULT=5m")
 	s.WaitReady()
-	publishJobs(w, w.Queue+"-jobs", "x", "x")
+	harness.PublishJobs(w, w.Queue+"-jobs", "x", "x")
 	return stallFixture{s, relay}
 }
 
@@ -59,16 +59,16 @@ func TestJobRunsAgainIfAStallHasClosedItsPublisher(t *testing.T) {
 			t.Parallel()
 			s := newStallFixture(t, fenced)
 			jobs, publisher := s.consume(s.connect(harness.KeptAliveInStall)), s.connect(harness.ClosedInStall)
-			job := expectNextJob(s.World, jobs, 0)
+			job := harness.ExpectNextJob(s.World, jobs, 0)
 
 			resume := s.Stall()
 			s.finish(job, publisher)
 			s.waitForClose()
 			resume()
 
-			s.finish(expectNextJob(s.World, jobs, 0), s.connect(harness.KeptAliveInStall))
+			s.finish(harness.ExpectNextJob(s.World, jobs, 0), s.connect(harness.KeptAliveInStall))
 
-			expectNextJob(s.World, jobs, 1)
+			harness.ExpectNextJob(s.World, jobs, 1)
 			leasetest.Eventually(t, "the result arrives", func() bool { return s.World.QueueDepth(s.World.Queue) > 0 })
 			assert.Equal(t, 1, s.retryCount("sidecar_stalled")+s.retryCount("write_refused"), "a fenced message can be refused first")
 		})
@@ -80,7 +80,7 @@ func TestRetryIsCountedIfAStallHasClosedTheConsumer(t *testing.T) {
 	s := newStallFixture(t, true)
 	consumer := s.connect(harness.ClosedInStall)
 	require.NoError(t, consumer.Confirm(false))
-	job := expectNextJob(s.World, s.consume(consumer), 0)
+	job := harness.ExpectNextJob(s.World, s.consume(consumer), 0)
 
 	resume := s.Stall()
 	require.NoError(t, job.Ack(false))
@@ -88,7 +88,7 @@ func TestRetryIsCountedIfAStallHasClosedTheConsumer(t *testing.T) {
 	resume()
 	leasetest.Eventually(t, "the worker is told", consumer.IsClosed)
 
-	expectNextJob(s.World, s.consume(s.connect(harness.KeptAliveInStall)), 0)
+	harness.ExpectNextJob(s.World, s.consume(s.connect(harness.KeptAliveInStall)), 0)
 	assert.Equal(t, 1, s.retryCount("sidecar_stalled"))
 }
 
@@ -96,12 +96,12 @@ func TestJobRunsOnceIfItsPublisherIsCutWithoutAStall(t *testing.T) {
 	t.Parallel()
 	s := newStallFixture(t, false)
 	jobs, publisher := s.consume(s.connect(harness.KeptAliveInStall)), s.connect(harness.ClosedInStall)
-	job := expectNextJob(s.World, jobs, 0)
+	job := harness.ExpectNextJob(s.World, jobs, 0)
 
 	s.relay.Cut()
 	leasetest.Eventually(t, "the worker is told", publisher.IsClosed)
 	s.finish(job, s.connect(harness.KeptAliveInStall))
 
-	expectNextJob(s.World, jobs, 1)
-	requireOnlyResult(s.World, "result")
+	harness.ExpectNextJob(s.World, jobs, 1)
+	harness.RequireOnlyResult(s.World, "result")
 }

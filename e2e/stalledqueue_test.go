@@ -22,10 +22,10 @@ import (
 )
 
 // startWithPrefetch starts a sidecar whose worker consumes the world's job queue.
-func startWithPrefetch(w *harness.World, prefetch int) jobConsumer {
-	k := jobConsumer{Sidecar: w.Start("plain", "FENCERIDER_TTL_DEFAULT=2m", "FENCERIDER_ARRIVAL_BOUND=30s")}
+func startWithPrefetch(w *harness.World, prefetch int) harness.JobConsumer {
+	k := harness.JobConsumer{Sidecar: w.Start("plain", "FENCERIDER_TTL_DEFAULT=2m", "FENCERIDER_ARRIVAL_BOUND=30s")}
 	k.WaitReady()
-	k.channel, k.jobs = startConsumer(k.Sidecar, w.Queue+"-jobs", prefetch)
+	k.Channel, k.Jobs = harness.StartConsumer(k.Sidecar, w.Queue+"-jobs", prefetch)
 	return k
 }
 
@@ -43,42 +43,42 @@ func TestStalledQueueShowsInEveryViewUntilItsKeyIsUnblocked(t *testing.T) {
 	queue := w.Queue + "-jobs"
 	stalled := "queue " + queue + " is stalled by key order-7"
 	metric := func(s *harness.Sidecar) string {
-		return stallMetric.FindString(pageFor(t, s, "localhost", "metrics").Body)
+		return stallMetric.FindString(harness.PageFor(t, s, "localhost", "metrics").Body)
 	}
 	k, bystander := startWithPrefetch(w, 4), w.Start("plain", "FENCERIDER_ARRIVAL_BOUND=30s")
-	require.NoError(t, k.receive("order-8", "shop.ship", "earlier").Ack(false))
-	waitForPageText(t, bystander, `good">ready</span></h1>`)
+	require.NoError(t, k.Receive("order-8", "shop.ship", "earlier").Ack(false))
+	harness.WaitForPageText(t, bystander, `good">ready</span></h1>`)
 	saveStatusPage(t, bystander, "healthy")
 
-	hung := k.receive("order-7", "shop.ship", "hung")
+	hung := k.Receive("order-7", "shop.ship", "hung")
 	for n := range 9 {
-		sendJob(w, "order-7", fmt.Sprint("later-", n))
+		harness.SendJob(w, "order-7", fmt.Sprint("later-", n))
 	}
-	sendJob(w, "order-8", "behind")
+	harness.SendJob(w, "order-8", "behind")
 
-	leasetest.Eventually(t, "the sidecar is stalled", func() bool { return statusOfSidecar(t, k.Sidecar).Conditions.Has(condition.Stalled) })
-	code, _ := runSocketCommand(k.Sidecar, "status")
+	leasetest.Eventually(t, "the sidecar is stalled", func() bool { return harness.StatusOfSidecar(t, k.Sidecar).Conditions.Has(condition.Stalled) })
+	code, _ := harness.RunSocketCommand(k.Sidecar, "status")
 	assert.Zero(t, code, "a stalled sidecar is still ready")
 	assert.Contains(t, metric(k.Sidecar), queue)
-	waitForCommandOutput(k.Sidecar, "status", ", stalled; "+stalled, "held by "+processLabel(k.Sidecar), "fencerider why order-7")
-	waitForCommandOutput(bystander, "sidecars", stalled)
-	waitForCommandOutput(bystander, "why order-7", stalled, "id later-0", "id later-1", "fencerider cancel order-7")
-	waitForCommandOutput(bystander, "why order-8", "order-8 is free, but "+stalled)
-	waitForCommandOutput(bystander, "why never-seen", "has no job in any sidecar, but "+stalled)
-	assert.Contains(t, waitForPageText(t, bystander, `bad">ready; across all sidecars: 1 other sidecar stalled`), stalled)
-	assert.NotContains(t, pageFor(t, bystander, "status.example.com", "").Body, "order-7")
-	waitForPageText(t, k.Sidecar, `bad">stalled`)
+	harness.WaitForCommandOutput(k.Sidecar, "status", ", stalled; "+stalled, "held by "+harness.ProcessLabel(k.Sidecar), "fencerider why order-7")
+	harness.WaitForCommandOutput(bystander, "sidecars", stalled)
+	harness.WaitForCommandOutput(bystander, "why order-7", stalled, "id later-0", "id later-1", "fencerider cancel order-7")
+	harness.WaitForCommandOutput(bystander, "why order-8", "order-8 is free, but "+stalled)
+	harness.WaitForCommandOutput(bystander, "why never-seen", "has no job in any sidecar, but "+stalled)
+	assert.Contains(t, harness.WaitForPageText(t, bystander, `bad">ready; across all sidecars: 1 other sidecar stalled`), stalled)
+	assert.NotContains(t, harness.PageFor(t, bystander, "status.example.com", "").Body, "order-7")
+	harness.WaitForPageText(t, k.Sidecar, `bad">stalled`)
 	saveStatusPage(t, k.Sidecar, "stalled")
 	stranger := w.Start("plain", "FENCERIDER_PRINCIPAL_ID=stranger", "FENCERIDER_ARRIVAL_BOUND=30s")
-	assert.NotContains(t, waitForCommandOutput(stranger, "why order-8", "is free"), "order-7")
+	assert.NotContains(t, harness.WaitForCommandOutput(stranger, "why order-8", "is free"), "order-7")
 
 	require.NoError(t, hung.Reject(false))
 	for range 10 {
-		require.NoError(t, awaitJob(w, k.jobs).Ack(false))
+		require.NoError(t, harness.AwaitJob(w, k.Jobs).Ack(false))
 	}
 
-	waitForPageText(t, k.Sidecar, `good">ready</span></h1>`)
-	waitForPageText(t, bystander, `good">ready</span></h1>`)
+	harness.WaitForPageText(t, k.Sidecar, `good">ready</span></h1>`)
+	harness.WaitForPageText(t, bystander, `good">ready</span></h1>`)
 	assert.Empty(t, metric(k.Sidecar))
 	saveStatusPage(t, bystander, "repaired")
 }
@@ -90,16 +90,16 @@ func TestWhyBlamesNoIdleWorker(t *testing.T) {
 	w := harness.NewWorld(t)
 	w.WithJobs()
 	holder := startWithPrefetch(w, 1)
-	hung := holder.receive("order-7", "", "hung")
-	require.NoError(t, holder.channel.Cancel(hung.ConsumerTag, false))
+	hung := holder.Receive("order-7", "", "hung")
+	require.NoError(t, holder.Channel.Cancel(hung.ConsumerTag, false))
 	idle := startWithPrefetch(w, 4)
 	for n := range 3 {
-		sendJob(w, "order-7", strconv.Itoa(n))
+		harness.SendJob(w, "order-7", strconv.Itoa(n))
 	}
 
 	leasetest.Eventually(t, "the idle worker's jobs wait for the holder", func() bool {
 		var answer why.Answer
-		_, out := runSocketCommand(idle.Sidecar, "why order-7 --json")
+		_, out := harness.RunSocketCommand(idle.Sidecar, "why order-7 --json")
 		require.NoError(t, json.Unmarshal([]byte(out), &answer), out)
 		waiting := map[jobs.Reason]int{}
 		for _, p := range answer.Locks[0].Waiting {
@@ -121,7 +121,7 @@ func TestStatusSummarizesALongBacklog(t *testing.T) {
 	k := startWithPrefetch(w, 1+waiting)
 
 	leasetest.Eventually(t, "all jobs are in the sidecar", func() bool { return k.Metric(`fencerider_jobs{state="waiting"}`) == waiting })
-	status := statusOfSidecar(t, k.Sidecar)
+	status := harness.StatusOfSidecar(t, k.Sidecar)
 	assert.Len(t, status.Jobs, 1+control.MaxListedWaiting)
 	assert.Equal(t, 5, status.OmittedJobs)
 	assert.Equal(t, waiting, status.Backlogs[0].Jobs)

@@ -54,11 +54,11 @@ func TestStampsInsideAnotherMemberAreSettledGuardedAndRelocked(t *testing.T) {
 	}
 	b.Stop()
 	stampsAt(w, "extensions.fence", "new")
-	relock(w).expect(t, 0, 2)
+	relock(w).Expect(t, 0, 2)
 	if got := nestedStamp(w, "doc")["lock_key"]; got != harness.Identity(t, "new").LockKey() {
 		t.Errorf("moved to %v", got)
 	}
 	stampsAt(w, "fence", "new")
-	by, _ := doctor(w, nil, "--database", w.DB)
-	assertFinding(t, by, "couchdb: database "+w.DB+": guard", "failed", "expects stamps in extensions.fence", "guard install")
+	by, _ := harness.Doctor(w, nil, "--database", w.DB)
+	harness.AssertFinding(t, by, "couchdb: database "+w.DB+": guard", "failed", "expects stamps in extensions.fence", "guard install")
 }

@@ -16,18 +16,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// statusLease returns the lease that the sidecar's status shows.
-func statusLease(s *harness.Sidecar) map[string]any {
-	s.World.T.Helper()
-	e := harness.WaitForEvent(s.World.T, s.Events(), "snapshot")
-	ls, _ := e["leases"].([]any)
-	if len(ls) != 1 {
-		s.World.T.Fatalf("snapshot: %v", e)
-	}
-	l, _ := ls[0].(map[string]any)
-	return l
-}
-
 func TestKilledSidecarResumesItsLease(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
@@ -35,7 +23,7 @@ func TestKilledSidecarResumesItsLease(t *testing.T) {
 	same := []string{"FENCERIDER_STATE_FILE=" + file, "FENCERIDER_LEASE_TTL=20s"}
 	a := w.StartWithLease("guarded", "target", same...)
 	a.MustPut("one", `{}`)
-	before := statusLease(a)
+	before := harness.StatusLease(a)
 	if fi, err := os.Stat(file); assert.NoError(t, err) {
 		assert.Equal(t, os.FileMode(0o600), fi.Mode().Perm(), "the mode of the state file")
 	}
@@ -49,7 +37,7 @@ func TestKilledSidecarResumesItsLease(t *testing.T) {
 	<-a.Exited
 	b := w.StartWithLease("guarded", "target", same...)
 
-	after := statusLease(b)
+	after := harness.StatusLease(b)
 	for _, member := range []string{"lease_id", "fencing_token", "acquired_at"} {
 		if before[member] != after[member] {
 			t.Errorf("%s: %v, before %v", member, after[member], before[member])
@@ -72,7 +60,7 @@ func TestKilledSidecarResumesItsLease(t *testing.T) {
 	}
 
 	d := w.StartWithLease("guarded", "target", same...)
-	if statusLease(d)["lease_id"] == before["lease_id"] {
+	if harness.StatusLease(d)["lease_id"] == before["lease_id"] {
 		t.Error("a lease that was given back is held again")
 	}
 }
@@ -83,7 +71,7 @@ func TestLeaseThatWasLostMeanwhileIsNotResumed(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "state")
 	same := []string{"FENCERIDER_STATE_FILE=" + file}
 	a := w.StartWithLease("guarded", "target", same...)
-	before := statusLease(a)
+	before := harness.StatusLease(a)
 	leasetest.Eventually(t, "the lease is on disk", func() bool {
 		raw, err := os.ReadFile(file)
 		return err == nil && strings.Contains(string(raw), before["lease_id"].(string))
@@ -102,7 +90,7 @@ func TestLeaseThatWasLostMeanwhileIsNotResumed(t *testing.T) {
 	}
 
 	b.MustPut("one", `{}`)
-	if statusLease(b)["lease_id"] == before["lease_id"] {
+	if harness.StatusLease(b)["lease_id"] == before["lease_id"] {
 		t.Error("the successor has its predecessor's lease")
 	}
 }

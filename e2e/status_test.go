@@ -32,7 +32,7 @@ func TestStatusShowsWhatHappens(t *testing.T) {
 	require.Equal(t, http.StatusOK, a.Code, a.Body)
 	put := func(id, lease string, want int) {
 		t.Helper()
-		a := sendThrough(s, http.MethodPut, "/"+id, `{}`, "Fencerider-Lease", lease)
+		a := harness.SendThrough(s, http.MethodPut, "/"+id, `{}`, "Fencerider-Lease", lease)
 		require.Equal(t, want, a.Code, "%+v", a)
 	}
 	leases := map[string]string{}
@@ -138,7 +138,7 @@ func TestLeaseCommandsTakeTheIdentityFromThePolicy(t *testing.T) {
 	s.WaitReady()
 	lease := s.MustAcquire(`{"target_id":"x"}`)
 	for _, command := range []string{"lease list", "lease list --target x", "lease inspect --target x"} {
-		waitForCommandOutput(s, command, lease, "pages/x", "nightly")
+		harness.WaitForCommandOutput(s, command, lease, "pages/x", "nightly")
 	}
 	whole := s.MustAcquire(`{"tenant_id":"t","program_id":"p","actor_name":"a","target_namespace":"pages","target_id":"x"}`)
 	if got := w.Inspect(whole).WorkflowName; got != "default" {
@@ -152,7 +152,7 @@ func TestUnreachableBrokerIsNotReportedAsRefusedLogin(t *testing.T) {
 	broker, brokerURL := harness.Link(t, w.AMQP)
 	broker.SetDown(true)
 	s := w.Start("guarded", "FENCERIDER_AMQP_URL="+brokerURL, "FENCERIDER_AMQP_LOGIN=sidecar")
-	waitForCommandOutput(s, "status", "+ service")
+	harness.WaitForCommandOutput(s, "status", "+ service")
 	_, out := harness.ExitCode(exec.Command(harness.Python, "-c", "import pika, sys; pika.BlockingConnection(pika.URLParameters(sys.argv[1]))", "amqp://"+s.AMQP))
 	assert.Contains(t, out, "upstream_unavailable")
 	assert.NotContains(t, out, "Probable")
@@ -175,8 +175,8 @@ func TestStatusNamesARefusedLogin(t *testing.T) {
 		}
 	}))
 	t.Cleanup(couch.Close)
-	w.Settings = []string{"FENCERIDER_AMQP_URL=" + withCredentials(w.AMQP, "nobody", "wrong-password")}
-	waitForCommandOutput(w.Start("guarded", "FENCERIDER_AMQP_LOGIN=worker"), "status", "+ couchdb ok", "+ rabbitmq login refused")
+	w.Settings = []string{"FENCERIDER_AMQP_URL=" + harness.WithCredentials(w.AMQP, "nobody", "wrong-password")}
+	harness.WaitForCommandOutput(w.Start("guarded", "FENCERIDER_AMQP_LOGIN=worker"), "status", "+ couchdb ok", "+ rabbitmq login refused")
 	s := w.Start("guarded", "FENCERIDER_AMQP_LOGIN=sidecar", "FENCERIDER_COUCHDB_URL=http://nobody:wrong-password@"+couch.Listener.Addr().String())
-	waitForCommandOutput(s, "status", "- couchdb login refused", "- rabbitmq login refused")
+	harness.WaitForCommandOutput(s, "status", "- couchdb login refused", "- rabbitmq login refused")
 }

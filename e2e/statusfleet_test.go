@@ -31,27 +31,6 @@ func inBrowser(t *testing.T, address string, flags ...string) string {
 	return string(dom)
 }
 
-// rowWith returns the text of the first row of a page's tables that has a piece of HTML.
-func rowWith(page, piece string) string {
-	for line := range strings.Lines(page) {
-		if strings.HasPrefix(line, "<tr>") && strings.Contains(line, piece) {
-			return strings.Join(strings.Fields(regexp.MustCompile(`<[^>]*>`).ReplaceAllString(line, " ")), " ")
-		}
-	}
-	return ""
-}
-
-// pageFor loads a sidecar's status page once, with a query and the header Host.
-func pageFor(t *testing.T, s *harness.Sidecar, host, query string) harness.Response {
-	t.Helper()
-	r, err := http.NewRequest(http.MethodGet, "http://"+s.Admin+"/"+query, nil)
-	require.NoError(t, err)
-	r.Host = host
-	a, err := s.World.Send(r)
-	require.NoError(t, err)
-	return a
-}
-
 // TestStatusPageShowsTenSidecarsAndTheirHungKey saves a screenshot if FENCERIDER_TEST_SCREENSHOT names a file.
 func TestStatusPageShowsTenSidecarsAndTheirHungKey(t *testing.T) {
 	t.Parallel()
@@ -80,19 +59,19 @@ rabbit: {acks: [{queue: "*", identity: {target_id: "order-{body.id}"}, acquire: 
 		t.Cleanup(func() { _, _ = w.Channel.QueueDelete(queue, false, false, false) })
 		job := amqp091.Publishing{Headers: amqp091.Table{"task": "shop.ship"}, MessageId: "job-" + order, Body: []byte(`{"id":` + order + `}`)}
 		require.NoError(t, w.Channel.Publish("", queue, false, false, job))
-		startConsumer(s, queue, 1)
+		harness.StartConsumer(s, queue, 1)
 	}
 
 	give(holder, "7")
-	waitForJobStatus(holder, " at worker ")
+	harness.WaitForJobStatus(holder, " at worker ")
 	for i, order := range []string{"7", "7", "12", "31"} {
 		give(fleet[1+i], order)
 	}
 
-	waitForPageText(t, holder, `warn">ready, but other sidecars are waiting for keys held here</span></h1>`)
+	harness.WaitForPageText(t, holder, `warn">ready, but other sidecars are waiting for keys held here</span></h1>`)
 	for _, s := range []*harness.Sidecar{bystander, holder} {
 		leasetest.Eventually(t, "all sidecars have reported", func() bool {
-			page := pageFor(t, s, "localhost", "").Body
+			page := harness.PageFor(t, s, "localhost", "").Body
 			return strings.Count(page, `<td data-name="host">`) == len(fleet) && strings.Contains(page, `"number warn">2<`) &&
 				strings.Contains(page, "order-12") && strings.Contains(page, "order-31")
 		})
@@ -103,22 +82,22 @@ rabbit: {acks: [{queue: "*", identity: {target_id: "order-{body.id}"}, acquire: 
 		inBrowser(t, "http://"+holder.Admin+"/?paused", append(flags, "--hide-scrollbars", "--screenshot="+file)...)
 	}
 	page := inBrowser(t, "http://"+bystander.Admin+"/?paused", flags...)
-	rowOf := func(s *harness.Sidecar) string { return rowWith(page, fmt.Sprint(">pid ", s.Cmd.Process.Pid)) }
+	rowOf := func(s *harness.Sidecar) string { return harness.RowWith(page, fmt.Sprint(">pid ", s.Cmd.Process.Pid)) }
 	assert.Equal(t, 10, strings.Count(page, `<td data-name="host">`))
 	assert.Regexp(t, ` ready \S+ \w+ 1 0$`, rowOf(holder))
 	assert.Regexp(t, ` ready.* \w+ 0 1$`, rowOf(fleet[1]))
 	assert.Contains(t, rowOf(bystander), "this sidecar")
 	assert.Contains(t, rowOf(odd), "differs")
 	assert.Equal(t, 1, strings.Count(page, "differs"))
-	hung := rowWith(page, `data-name="key"`)
-	assert.Regexp(t, `^order-7 `+regexp.QuoteMeta(processLabel(holder))+`\) \S+ 2 `, hung)
-	assert.Contains(t, hung, processLabel(fleet[1]))
-	assert.Contains(t, hung, processLabel(fleet[2]))
+	hung := harness.RowWith(page, `data-name="key"`)
+	assert.Regexp(t, `^order-7 `+regexp.QuoteMeta(harness.ProcessLabel(holder))+`\) \S+ 2 `, hung)
+	assert.Contains(t, hung, harness.ProcessLabel(fleet[1]))
+	assert.Contains(t, hung, harness.ProcessLabel(fleet[2]))
 	assert.Contains(t, page, `<a href="?why">`)
 
 	link := regexp.MustCompile(`href="(\?key=.*?)"`).FindStringSubmatch(page)[1]
 	answer := inBrowser(t, "http://"+bystander.Admin+"/"+link)
-	assert.Contains(t, answer, "order-7 is held by "+processLabel(holder))
+	assert.Contains(t, answer, "order-7 is held by "+harness.ProcessLabel(holder))
 	assert.Contains(t, answer, "what to do")
 }
 
@@ -130,19 +109,19 @@ func TestStatusPageHidesTheFleetFromOtherCallers(t *testing.T) {
 	s := w.StartWithLease("plain", "own")
 	s.MustPut("document", `{}`)
 
-	waitForPageText(t, s, "of-a-colleague")
-	page := waitForPageText(t, s, "1 sidecar of another owner is hidden")
+	harness.WaitForPageText(t, s, "of-a-colleague")
+	page := harness.WaitForPageText(t, s, "1 sidecar of another owner is hidden")
 	assert.NotContains(t, page, "of-a-stranger")
 	assert.NotContains(t, page, fmt.Sprint("pid ", stranger.Cmd.Process.Pid))
 
-	foreign := pageFor(t, s, "status.example.com", "")
+	foreign := harness.PageFor(t, s, "status.example.com", "")
 	assert.Contains(t, foreign.Body, "<strong>own</strong>")
 	assert.NotContains(t, foreign.Body, "of-a-colleague")
-	assert.Equal(t, http.StatusForbidden, pageFor(t, s, "status.example.com", "?key=own").Code)
+	assert.Equal(t, http.StatusForbidden, harness.PageFor(t, s, "status.example.com", "?key=own").Code)
 
-	assert.Contains(t, pageFor(t, s, "localhost", "?key="+w.DB+"/document").Body, "found no lease holder, waiting jobs, unfinished writes or earlier leases", "the page reads no document")
+	assert.Contains(t, harness.PageFor(t, s, "localhost", "?key="+w.DB+"/document").Body, "found no lease holder, waiting jobs, unfinished writes or earlier leases", "the page reads no document")
 	const markup = `"><b>x</b>`
-	answer := pageFor(t, stranger, "localhost", "?key="+url.QueryEscape(markup))
+	answer := harness.PageFor(t, stranger, "localhost", "?key="+url.QueryEscape(markup))
 	assert.NotContains(t, answer.Body, "<b>")
 	assert.Contains(t, html.UnescapeString(answer.Body), markup+": found no lease holder")
 }
@@ -155,11 +134,11 @@ func TestStatusPageShowsItsOwnPartWithoutValkey(t *testing.T) {
 	s.Control("/v1/leases/release", `{"lease_id":"`+s.MustAcquire(`{"target_id":"finished"}`)+`"}`)
 	s.MustAcquire(`{"target_id":"taken"}`)
 	w.InvalidateLease(harness.Identity(t, "taken"), leaseclient.StateRevoked)
-	waitForPageText(t, s, "revoked")
+	harness.WaitForPageText(t, s, "revoked")
 
 	link.SetDown(true)
 
-	page := waitForPageText(t, s, "the lease store is unreachable")
+	page := harness.WaitForPageText(t, s, "the lease store is unreachable")
 	assert.Contains(t, page, "<strong>own</strong>")
 	assert.Regexp(t, `(?s)<h2>Lost leases</h2>.*>taken<.*<h2>Recently released leases</h2>.*>finished<`, page)
 }

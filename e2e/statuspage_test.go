@@ -3,7 +3,6 @@ package e2e
 import (
 	"fmt"
 	"html"
-	"io"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -16,24 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
-	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
-
-// waitForPageText loads a sidecar's status page until it has a text.
-func waitForPageText(t *testing.T, s *harness.Sidecar, text string) (page string) {
-	t.Helper()
-	leasetest.Eventually(t, "the status page says "+text, func() bool {
-		answer, err := http.Get("http://" + s.Admin + "/")
-		if err != nil {
-			return false
-		}
-		defer answer.Body.Close()
-		body, err := io.ReadAll(answer.Body)
-		page = html.UnescapeString(string(body))
-		return err == nil && strings.Contains(page, text)
-	})
-	return page
-}
 
 func TestStatusPageNamesItsHostAndTheHolder(t *testing.T) {
 	t.Parallel()
@@ -45,10 +27,10 @@ func TestStatusPageNamesItsHostAndTheHolder(t *testing.T) {
 	host, err := os.Hostname()
 	require.NoError(t, err, "read the host name")
 
-	page := waitForPageText(t, standby, processLabel(holder))
+	page := harness.WaitForPageText(t, standby, harness.ProcessLabel(holder))
 	assert.Contains(t, page, "host <strong>"+host+"</strong>", "the page must name its own host")
-	page = waitForPageText(t, stranger, "another owner")
-	assert.NotContains(t, page, processLabel(holder), "the page must not name another owner's process")
+	page = harness.WaitForPageText(t, stranger, "another owner")
+	assert.NotContains(t, page, harness.ProcessLabel(holder), "the page must not name another owner's process")
 }
 
 func TestStatusPageShowsJobKindsAndADroppedResult(t *testing.T) {
@@ -58,42 +40,42 @@ func TestStatusPageShowsJobKindsAndADroppedResult(t *testing.T) {
 	w.WithJobs("when: {header.task: tasks.ship}")
 	s := w.Start("plain")
 	s.WaitReady()
-	_, jobs := startConsumer(s, w.Queue+"-jobs", 2)
+	_, jobs := harness.StartConsumer(s, w.Queue+"-jobs", 2)
 	run := func(task string) amqp091.Delivery {
 		job := amqp091.Publishing{Headers: amqp091.Table{"task": task, "target": "x"}}
 		require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, job))
-		return awaitJob(w, jobs)
+		return harness.AwaitJob(w, jobs)
 	}
 
 	withoutRule := run("tasks.refund")
-	assert.Contains(t, waitForPageText(t, s, kind+"tasks.refund"), ">ready</span></h1>")
+	assert.Contains(t, harness.WaitForPageText(t, s, kind+"tasks.refund"), ">ready</span></h1>")
 
 	refusal, err := w.Do(harness.WithHost(w.Couch, s.Couch), http.MethodPut, "/y", `{"target":"y"}`)
 	require.NoError(t, err)
 	require.Equal(t, http.StatusForbidden, refusal.Code)
 	require.NoError(t, withoutRule.Ack(false))
-	page := waitForPageText(t, s, "dropped results: 1</a>")
+	page := harness.WaitForPageText(t, s, "dropped results: 1</a>")
 	assert.Contains(t, page, `warn">ready, but jobs are failing</span></h1>`)
 	assert.Equal(t, 2, strings.Count(page, kind+"tasks.refund"), "the dropped result and the job without a lease")
 	neighbour := w.Start("plain")
 	neighbour.WaitReady()
-	assert.Contains(t, waitForPageText(t, neighbour, `>ready, dropped results: 1`), "dropped results: 1</a>")
+	assert.Contains(t, harness.WaitForPageText(t, neighbour, `>ready, dropped results: 1`), "dropped results: 1</a>")
 
 	run("tasks.ship")
-	waitForPageText(t, s, kind+"tasks.ship")
+	harness.WaitForPageText(t, s, kind+"tasks.ship")
 }
 
 func TestStatusPageWrapsOnlyLongKeys(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	s := startWithDroppedResults(w, strings.Repeat("long", 50))
-	startConsumer(s, w.Queue+"-jobs", 2)
+	harness.StartConsumer(s, w.Queue+"-jobs", 2)
 	job := amqp091.Publishing{Headers: amqp091.Table{"task": "tasks.ship", "target": "mug"}, MessageId: "9b2e07d4-4f1c-88a0-c81d-5a369b2e07d4"}
 	for range 3 {
 		require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, job))
 	}
-	waitForPageText(t, s, "an earlier job for key mug is running")
-	page := pageFor(t, s, "localhost", "?paused").Body
+	harness.WaitForPageText(t, s, "an earlier job for key mug is running")
+	page := harness.PageFor(t, s, "localhost", "?paused").Body
 
 	// Each frame counts its short keys of more than one line, and what would have to be scrolled sideways.
 	const frame = `<iframe width="%d" srcdoc="%s" onload="const all = s => [...this.contentDocument.querySelectorAll(s)];

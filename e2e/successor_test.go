@@ -19,18 +19,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// restartSidecar starts the sidecar again with the same settings, addresses and folder, as a supervisor
-// would that does not restart the worker.
-func restartSidecar(s *harness.Sidecar, more ...string) *harness.Sidecar {
-	s.World.T.Helper()
-	<-s.Exited
-	b := s.World.Prepare("guarded", nil, s.Cmd.Args[1:])
-	b.Dir, b.Couch, b.AMQP, b.Admin, b.FailpointDir = s.Dir, s.Couch, s.AMQP, s.Admin, s.FailpointDir
-	b.Cmd.Path, b.Cmd.Env = s.Cmd.Path, append(append([]string(nil), s.Cmd.Env...), more...)
-	b.Launch()
-	return b
-}
-
 // waitForRestartRequired waits until the sidecar says that its worker must be restarted.
 func waitForRestartRequired(s *harness.Sidecar) {
 	s.World.T.Helper()
@@ -100,7 +88,7 @@ func TestSidecarThatRestartsAloneGivesAnOldWorkerNothing(t *testing.T) {
 			require.Equal(t, http.StatusCreated, r.Code, "%+v", r)
 			b.Stop()
 
-			a = restartSidecar(a)
+			a = harness.RestartSidecar(a)
 			waitForRestartRequired(a)
 			latest := w.Direct(http.MethodGet, "/doc", "", http.StatusOK).JSON()
 			for range 3 {
@@ -131,7 +119,7 @@ func TestSidecarThatRestartsInTimeDisturbsNobody(t *testing.T) {
 	a := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=30s")
 	a.MustPut("one", `{}`)
 	a.SignalAndWait(syscall.SIGKILL)
-	a = restartSidecar(a)
+	a = harness.RestartSidecar(a)
 	a.WaitReady()
 	a.MustPut("two", `{}`)
 	if w.DocumentToken("two") != 1 || w.LastToken(harness.Identity(t, "target")) != 1 {
@@ -147,7 +135,7 @@ func TestSidecarWithoutAWorkerStartsAgain(t *testing.T) {
 	w := harness.NewWorld(t)
 	a := w.StartWithLease("guarded", "target")
 	a.SignalAndWait(syscall.SIGTERM)
-	a = restartSidecar(a)
+	a = harness.RestartSidecar(a)
 	a.WaitReady()
 	a.MustPut("one", `{}`)
 	if n := w.DocumentToken("one"); n != 2 {
@@ -176,7 +164,7 @@ func TestFollowStopsAWorkerOnLeaseLoss(t *testing.T) {
 	leasetest.Eventually(t, "the worker writes", func() bool { return wroteUnder(w, 1) })
 
 	s.SignalAndWait(syscall.SIGKILL)
-	s = restartSidecar(s)
+	s = harness.RestartSidecar(s)
 	s.WaitReady()
 	before := len(tokensByWorkerProcess(w))
 	leasetest.Eventually(t, "the sidecar's return is noted", func() bool { return strings.Contains(f.Logs(), "lost the connection to the sidecar") })
@@ -189,7 +177,7 @@ func TestFollowStopsAWorkerOnLeaseLoss(t *testing.T) {
 	b := w.StartWithLease("guarded", "target")
 	b.MustPut("successor", `{}`)
 	b.Stop()
-	s = restartSidecar(s)
+	s = harness.RestartSidecar(s)
 	leasetest.Eventually(t, "the next life writes under the next lease", func() bool { return wroteUnder(w, 3) })
 
 	w.InvalidateLease(harness.Identity(t, "target"), leaseclient.StateRevoked)
@@ -208,13 +196,13 @@ func TestWorkerBeginsAnewInTheSameProcess(t *testing.T) {
 	s := w.StartWithLease("guarded", "target")
 	s.MustPut("one", `{}`)
 	s.SignalAndWait(syscall.SIGTERM)
-	s = restartSidecar(s)
+	s = harness.RestartSidecar(s)
 	waitForRestartRequired(s)
 	events, c := s.DialEvents()
 	e := harness.WaitForEvent(t, events, "snapshot")
 	assert.Equal(t, true, e["restart_worker"], "%v", e)
 	// This request begins before the line, and its body comes under the next lease.
-	late := startPartialPut(s, "late", 12, `{"text":`)
+	late := harness.StartPartialPut(s, "late", 12, `{"text":`)
 	_, err := c.Write([]byte("{\"begin\":\"anew\"}\n"))
 	require.NoError(t, err)
 	e = harness.WaitForEvent(t, events, "lease_acquired")
@@ -239,7 +227,7 @@ func TestScriptAnnouncesANewWorker(t *testing.T) {
 	s := w.StartWithLease("guarded", "target")
 	s.MustPut("one", `{}`)
 	s.SignalAndWait(syscall.SIGTERM)
-	s = restartSidecar(s)
+	s = harness.RestartSidecar(s)
 	waitForRestartRequired(s)
 	own := []string{"FENCERIDER_SOCKET_DIR=" + filepath.Join(s.Dir, "s"), "FENCERIDER_ADMIN_LISTEN=" + s.Admin}
 	n, text := harness.ExitCode(w.Command(own, "begin", "--max", "20s"))
@@ -262,7 +250,7 @@ func TestSidecarThatIsKilledWhileItHandsOver(t *testing.T) {
 			s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=4s")
 			s.MustPut("one", `{}`)
 			s.SignalAndWait(syscall.SIGTERM)
-			s = restartSidecar(s)
+			s = harness.RestartSidecar(s)
 			waitForRestartRequired(s)
 			s.ArmFailpoint(point)
 			s.Control("/begin", "")
@@ -275,7 +263,7 @@ func TestSidecarThatIsKilledWhileItHandsOver(t *testing.T) {
 				return err == nil && json.Unmarshal(b, &kept) == nil && len(kept.Leases) == 1
 			})
 			s.SignalAndWait(syscall.SIGKILL)
-			s = restartSidecar(s)
+			s = harness.RestartSidecar(s)
 			waitForRestartRequired(s)
 			if r, err := s.Put("stale", `{}`); assert.NoError(t, err) {
 				assert.Equal(t, http.StatusForbidden, r.Code, "%+v", r)
@@ -307,7 +295,7 @@ func TestSidecarThatIsKilledAtTheFirstConnection(t *testing.T) {
 	if err := <-done; err == nil {
 		t.Error("it was served before it was noted")
 	}
-	s = restartSidecar(s)
+	s = harness.RestartSidecar(s)
 	s.WaitReady()
 	s.MustPut("two", `{}`)
 	s.Stop()
@@ -325,7 +313,7 @@ func TestOrphansOfAKilledExecAreStopped(t *testing.T) {
 	s.WaitForOutput(out, "up")
 	leasetest.Eventually(t, "the worker writes", func() bool { return wroteUnder(w, 1) })
 	s.SignalAndWait(syscall.SIGKILL)
-	s = restartSidecar(s)
+	s = harness.RestartSidecar(s)
 	leasetest.Eventually(t, "the next one writes", func() bool { return wroteUnder(w, 2) })
 	assertOneLeasePerProcess(w)
 	if !strings.Contains(s.Logs(), "killing processes left behind") {

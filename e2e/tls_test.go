@@ -97,8 +97,8 @@ func TestBothLegsOverTLS(t *testing.T) {
 				t.Error("it reached the broker")
 			}
 			b.Stop()
-			by, _ := doctor(w, env)
-			assertFinding(t, by, "rabbitmq: reach", "failed", tc.want, "_CA_FILE")
+			by, _ := harness.Doctor(w, env)
+			harness.AssertFinding(t, by, "rabbitmq: reach", "failed", tc.want, "_CA_FILE")
 		})
 	}
 	require.NoError(t, os.Chmod(front.KeyFile, 0o644))
@@ -139,9 +139,9 @@ func TestEveryCouchDBClientUsesConfiguredNodesAndCAs(t *testing.T) {
 		n, out := harness.ExitCode(w.Command(nil, args...))
 		assert.Zero(t, n, "%v: %s", args, out)
 	}
-	by, _ := doctor(w, []string{"FENCERIDER_AUDIT_FILE="}, "--database", w.DB)
-	assertFinding(t, by, "registry", "ok", "", "")
-	assertFinding(t, by, "couchdb: reach", "ok", "version", "")
-	assertFinding(t, by, "couchdb: database "+w.DB+": guard", "ok", "installed", "")
-	assertFinding(t, by, "rabbitmq: login", "ok", "RabbitMQ", "")
+	by, _ := harness.Doctor(w, []string{"FENCERIDER_AUDIT_FILE="}, "--database", w.DB)
+	harness.AssertFinding(t, by, "registry", "ok", "", "")
+	harness.AssertFinding(t, by, "couchdb: reach", "ok", "version", "")
+	harness.AssertFinding(t, by, "couchdb: database "+w.DB+": guard", "ok", "installed", "")
+	harness.AssertFinding(t, by, "rabbitmq: login", "ok", "RabbitMQ", "")
 }

@@ -50,12 +50,12 @@ func TestAttemptGetsASpanInItsJobsTraceWithoutItsKey(t *testing.T) {
 	w := harness.NewWorld(t)
 	w.WithJobs()
 	srv, mu, got := startCollector(t)
-	k := startJobConsumer(w, "plain", "FENCERIDER_OTLP_ENDPOINT="+srv.URL)
+	k := harness.StartJobConsumer(w, "plain", "FENCERIDER_OTLP_ENDPOINT="+srv.URL)
 	headers := amqp091.Table{"task": "ship", "target": "order-7", "traceparent": "00-" + trace + "-" + parent + "-01"}
 	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, amqp091.Publishing{Headers: headers, MessageId: "order-7"}))
 
-	require.NoError(t, awaitJob(w, k.jobs).Reject(false))
-	k.closeChannel()
+	require.NoError(t, harness.AwaitJob(w, k.Jobs).Reject(false))
+	k.CloseChannel()
 	k.Stop()
 
 	mu.Lock()
@@ -76,7 +76,7 @@ func TestSpansGoToTheCollector(t *testing.T) {
 	const document, message, unsampled = "4bf92f3577b34da6a3ce929d0e0e4736", "0af7651916cd43dd8448eb211c80319c", "11111111111111111111111111111111"
 	put := func(s *harness.Sidecar, doc, parent string, want int) {
 		t.Helper()
-		a := sendThrough(s, http.MethodPut, "/"+doc, `{}`, "traceparent", parent)
+		a := harness.SendThrough(s, http.MethodPut, "/"+doc, `{}`, "traceparent", parent)
 		require.Equal(t, want, a.Code, "%+v", a)
 	}
 	s := w.StartWithLease("guarded", "target", "FENCERIDER_OTLP_ENDPOINT="+srv.URL)

@@ -77,10 +77,10 @@ func TestHealthyStartHasNoWarningAndAGapHasOne(t *testing.T) {
 	}
 
 	for _, policy := range shipped {
-		w := newSharedLockWorld(t, "guarded")
+		w := harness.NewSharedLockWorld(t, "guarded")
 		w.Policy = policy
 		if text, _ := os.ReadFile(policy); strings.Contains(string(text), "adopt:") {
-			w.Settings = append(w.Settings, w.setting)
+			w.Settings = append(w.Settings, w.Setting)
 		}
 		s := w.Start("plain")
 		s.WaitReady()

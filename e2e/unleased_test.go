@@ -20,19 +20,19 @@ func TestMisspelledKeyShowsInStatusAndMetrics(t *testing.T) {
 	w.QueueJobs("x")
 	s := w.Start("plain")
 	s.WaitReady()
-	_, jobs := startConsumer(s, w.Queue+"-jobs", 1)
+	_, jobs := harness.StartConsumer(s, w.Queue+"-jobs", 1)
 
-	require.NoError(t, awaitJob(w, jobs).Ack(false))
-	assert.False(t, statusHas(s, "jobs without a lease"))
+	require.NoError(t, harness.AwaitJob(w, jobs).Ack(false))
+	assert.False(t, harness.StatusHas(s, "jobs without a lease"))
 
 	for range 2 {
 		misspelt := amqp091.Publishing{Headers: amqp091.Table{"tagret": "a-private-value"}}
 		require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, misspelt))
-		require.NoError(t, awaitJob(w, jobs).Ack(false))
+		require.NoError(t, harness.AwaitJob(w, jobs).Ack(false))
 	}
 
 	assert.Equal(t, 2.0, s.Metric("fencerider_unleased_jobs_total"))
-	_, status := harness.ExitCode(w.Command(clientSettings(s), "status"))
+	_, status := harness.ExitCode(w.Command(harness.ClientSettings(s), "status"))
 	assert.Contains(t, status, "; jobs without a lease: 2\n")
 	assert.Regexp(t, w.Queue+`-jobs +2 times .*header\.target`, status)
 	assert.NotContains(t, status, "a-private-value")
@@ -44,10 +44,10 @@ func TestRefusalNamesTheKeyThatTheJobLacks(t *testing.T) {
 	w.WithJobs()
 	s := w.Start("plain")
 	s.WaitReady()
-	_, jobs := startConsumer(s, w.Queue+"-jobs", 1)
+	_, jobs := harness.StartConsumer(s, w.Queue+"-jobs", 1)
 	misspelt := amqp091.Publishing{Headers: amqp091.Table{"tagret": "a-private-value"}}
 	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, misspelt))
-	awaitJob(w, jobs)
+	harness.AwaitJob(w, jobs)
 
 	refusal, err := s.Put("result", `{"target":"x"}`)
 
@@ -62,12 +62,12 @@ func TestKindThatMatchesNoWhenShowsInLogStatusAndMetrics(t *testing.T) {
 	w.WithJobs("when: {header.task: tasks.ship}")
 	s := w.Start("plain")
 	s.WaitReady()
-	_, jobs := startConsumer(s, w.Queue+"-jobs", 3)
+	_, jobs := harness.StartConsumer(s, w.Queue+"-jobs", 3)
 
 	for _, task := range []string{"tasks.ship", "tasks.refund", "tasks.refund"} {
 		job := amqp091.Publishing{Headers: amqp091.Table{"task": task, "target": "x"}}
 		require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, job))
-		awaitJob(w, jobs)
+		harness.AwaitJob(w, jobs)
 	}
 
 	assert.Equal(t, 2.0, s.Metric("fencerider_unleased_jobs_total"))
@@ -85,15 +85,15 @@ func TestRefusedWriteOfAJobWithoutALeaseRaisesTheAlert(t *testing.T) {
 	s := w.Start("plain")
 	s.WaitReady()
 	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, amqp091.Publishing{Body: []byte("names no target")}))
-	_, jobs := startConsumer(s, w.Queue+"-jobs", 1)
-	job := awaitJob(w, jobs)
+	_, jobs := harness.StartConsumer(s, w.Queue+"-jobs", 1)
+	job := harness.AwaitJob(w, jobs)
 
 	answer, err := s.Put("x", `{"target":"x"}`)
 	require.NoError(t, err)
 	require.Equal(t, http.StatusForbidden, answer.Code)
 	require.NoError(t, job.Ack(false))
 
-	waitForJobStatus(s, "dropped results (")
+	harness.WaitForJobStatus(s, "dropped results (")
 	assert.InDelta(t, 1, s.Metric(`fencerider_alerts_total{kind="lost_result"}`), 0)
 }
 
@@ -101,9 +101,9 @@ func TestMisspelledQueueLogsAWarningAndADroppedResult(t *testing.T) {
 	t.Parallel()
 	const lostResults = `fencerider_alerts_total{kind="lost_result"}`
 	for _, top := range []string{"", "unleased_writes: pass\n"} {
-		s := startWithPolicy(t, top+hintedPolicy)
+		s := harness.StartWithPolicy(t, top+harness.HintedPolicy)
 		refusedJob := func(ending string) amqp091.Delivery {
-			job := takeFromNewQueue(t, s, ending, `{"t":"x"}`)
+			job := harness.TakeFromNewQueue(t, s, ending, `{"t":"x"}`)
 			answer, err := s.Put("without-a-rule", `{"t":"x"}`)
 			require.NoError(t, err)
 			require.Equal(t, http.StatusForbidden, answer.Code)
@@ -115,14 +115,14 @@ func TestMisspelledQueueLogsAWarningAndADroppedResult(t *testing.T) {
 		assert.Zero(t, s.Metric(lostResults), "for a job that comes back")
 
 		require.NoError(t, refusedJob("-josb").Ack(false))
-		waitForCommandOutput(s, "status", "dropped results (", "-josb a job has no rule")
+		harness.WaitForCommandOutput(s, "status", "dropped results (", "-josb a job has no rule")
 		assert.InDelta(t, 1, s.Metric(lostResults), 0)
 	}
 }
 
 func TestQueuesOfRepliesAndControlMessagesGetNoWarning(t *testing.T) {
 	t.Parallel()
-	s := startWithPolicy(t, hintedPolicy)
+	s := harness.StartWithPolicy(t, harness.HintedPolicy)
 	ch, prefix := s.Worker().Channel, s.World.Queue
 	for _, c := range []struct {
 		name               string
@@ -142,7 +142,7 @@ func TestQueuesOfRepliesAndControlMessagesGetNoWarning(t *testing.T) {
 		harness.Receive(t, "a message", messages)
 	}
 
-	assert.False(t, statusHas(s, "without a lease"))
+	assert.False(t, harness.StatusHas(s, "without a lease"))
 	assert.NotContains(t, s.Logs(), "without a lease")
 }
 
@@ -152,21 +152,21 @@ func TestWorkerThatDeclaresLeaseIDsButSendsNoneIsWarned(t *testing.T) {
 	w.WithJobs("lost_job: names_lease")
 	s := w.Start("plain", "FENCERIDER_TTL_DEFAULT=2m")
 	s.WaitReady()
-	publishJobs(w, w.Queue+"-jobs", "x")
-	ch, jobs := startConsumer(s, w.Queue+"-jobs", 1)
-	expectNextJob(w, jobs, 0)
+	harness.PublishJobs(w, w.Queue+"-jobs", "x")
+	ch, jobs := harness.StartConsumer(s, w.Queue+"-jobs", 1)
+	harness.ExpectNextJob(w, jobs, 0)
 
 	s.MustPut("first", `{"target":"x"}`)
 	leasetest.Eventually(t, "the log warns", func() bool { return strings.Contains(s.Logs(), "a write has no lease ID header") })
 
 	require.NoError(t, ch.Close())
-	_, jobs = startConsumer(s, w.Queue+"-jobs", 1)
-	again := expectNextJob(w, jobs, 0)
+	_, jobs = harness.StartConsumer(s, w.Queue+"-jobs", 1)
+	again := harness.ExpectNextJob(w, jobs, 0)
 	answer, err := s.Put("second", `{"target":"x"}`)
 	require.NoError(t, err)
 	require.Equal(t, http.StatusForbidden, answer.Code, "beside the stale attempt")
 	require.NoError(t, again.Ack(false))
-	waitForCommandOutput(s, "status", "dropped results (", "does not send the lease ID with every write")
+	harness.WaitForCommandOutput(s, "status", "dropped results (", "does not send the lease ID with every write")
 }
 
 func TestDroppedResultListsTheJobsThatMayHaveWritten(t *testing.T) {
@@ -175,11 +175,11 @@ func TestDroppedResultListsTheJobsThatMayHaveWritten(t *testing.T) {
 	w.WithJobs()
 	s, queue := w.Start("plain"), w.Queue+"-jobs"
 	s.WaitReady()
-	_, jobs := startConsumer(s, queue, 10)
+	_, jobs := harness.StartConsumer(s, queue, 10)
 	run := func(id, target string) amqp091.Delivery {
 		job := amqp091.Publishing{Headers: amqp091.Table{"task": "ship", "id": id, "target": target}}
 		require.NoError(t, w.Channel.Publish("", queue, false, false, job))
-		return awaitJob(w, jobs)
+		return harness.AwaitJob(w, jobs)
 	}
 	lose := func(job amqp091.Delivery) {
 		answer, err := s.Put("other", `{"target":"other"}`)
@@ -190,12 +190,12 @@ func TestDroppedResultListsTheJobsThatMayHaveWritten(t *testing.T) {
 
 	lose(run("\x1b"+strings.Repeat("x", 1000), "a"))
 	bounded := queue + " (ship, id ?" + strings.Repeat("x", 254) + ")"
-	waitForCommandOutput(s, "status", "other "+bounded+" lease_lost")
+	harness.WaitForCommandOutput(s, "status", "other "+bounded+" lease_lost")
 	leasetest.Eventually(t, "the alert names the job", func() bool { return strings.Contains(s.Logs(), `"job":"`+bounded+`"`) })
 
 	for _, id := range strings.Fields("b c d e f g") {
 		run(id, id)
 	}
 	lose(run("keyless", ""))
-	waitForCommandOutput(s, "status", "one of 7 jobs: "+queue+" (ship, id keyless) or "+queue+" (ship, id b) or", "(ship, id e) or others")
+	harness.WaitForCommandOutput(s, "status", "one of 7 jobs: "+queue+" (ship, id keyless) or "+queue+" (ship, id b) or", "(ship, id e) or others")
 }

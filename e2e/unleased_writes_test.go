@@ -31,19 +31,6 @@ rabbit:
 	return s
 }
 
-// takeFromNewQueue gives the worker of a sidecar one job, from a queue whose name ends as given.
-func takeFromNewQueue(t *testing.T, s *harness.Sidecar, suffix, body string) amqp091.Delivery {
-	t.Helper()
-	direct, queue := s.World.Channel, s.World.Queue+suffix
-	_, err := direct.QueueDeclare(queue, true, false, false, false, nil)
-	require.NoError(t, err)
-	t.Cleanup(func() { _, _ = direct.QueueDelete(queue, false, false, false) })
-	require.NoError(t, direct.Publish("", queue, false, false, amqp091.Publishing{Body: []byte(body)}))
-	jobs, err := s.Worker().Channel.Consume(queue, "", false, false, false, false, nil)
-	require.NoError(t, err)
-	return harness.Receive(t, "a job", jobs)
-}
-
 // acceptedWrites makes a write of each kind for a target, and returns the kinds that the servers hold afterwards.
 func acceptedWrites(t *testing.T, s *harness.Sidecar, target string) (arrived []string) {
 	t.Helper()
@@ -81,11 +68,11 @@ func TestWritesOfAJobWithoutALeaseArrive(t *testing.T) {
 			s, other := startWithUnleasedWrites(t, w), startWithUnleasedWrites(t, w)
 			require.Empty(t, acceptedWrites(t, s, "early"), "without any job")
 
-			takeFromNewQueue(t, s, queue, `{}`)
+			harness.TakeFromNewQueue(t, s, queue, `{}`)
 			assert.Equal(t, all, acceptedWrites(t, s, "free"))
 			assert.Contains(t, w.Get("put-free"), "fence", "a document of a free target gets a lease")
 
-			takeFromNewQueue(t, other, "-long-jobs", `{"t":"busy"}`)
+			harness.TakeFromNewQueue(t, other, "-long-jobs", `{"t":"busy"}`)
 			assert.Equal(t, all, acceptedWrites(t, s, "busy"), "while another replica keeps the target")
 		})
 	}
@@ -95,8 +82,8 @@ func TestRevokedAttemptIsFencedAlongsideAJobWithoutALease(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	s := startWithUnleasedWrites(t, w)
-	takeFromNewQueue(t, s, "-keyless-jobs", `{}`)
-	job := takeFromNewQueue(t, s, "-jobs", `{"t":"revoked"}`)
+	harness.TakeFromNewQueue(t, s, "-keyless-jobs", `{}`)
+	job := harness.TakeFromNewQueue(t, s, "-jobs", `{"t":"revoked"}`)
 	require.NoError(t, job.Acknowledger.(*amqp091.Channel).Cancel(job.ConsumerTag, false))
 
 	w.InvalidateLease(w.Inspect(job.Headers["x-fencerider-job-lease"].(string)).Identity, leaseclient.StateRevoked)
@@ -119,9 +106,9 @@ rabbit: {acks: [{queue: "*-jobs", identity: {target_id: "{body.t}"}, acquire: on
 	couch, url := harness.Link(t, w.Couch)
 	s := w.Start("plain", "FENCERIDER_COUCHDB_URL="+url, "FENCERIDER_REGISTRY_URL="+w.Couch.String(), "FENCERIDER_TTL_DEFAULT=1m")
 	s.WaitReady()
-	takeFromNewQueue(t, s, "-keyless-jobs", `{}`)
-	saves := takeFromNewQueue(t, s, "-first-jobs", `{"t":"saves-a-result"}`)
-	mails := takeFromNewQueue(t, s, "-second-jobs", `{"t":"sends-a-mail"}`)
+	harness.TakeFromNewQueue(t, s, "-keyless-jobs", `{}`)
+	saves := harness.TakeFromNewQueue(t, s, "-first-jobs", `{"t":"saves-a-result"}`)
+	mails := harness.TakeFromNewQueue(t, s, "-second-jobs", `{"t":"sends-a-mail"}`)
 
 	couch.SetDown(true)
 	answer, err := s.Put("result", `{"t":"saves-a-result"}`)
@@ -140,9 +127,9 @@ func TestJobOfAnExpiringQueueDropsNoResultSilently(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	s := startWithUnleasedWrites(t, w)
-	lost := takeFromNewQueue(t, s, "-jobs", `{"t":"lost"}`)
+	lost := harness.TakeFromNewQueue(t, s, "-jobs", `{"t":"lost"}`)
 	require.NoError(t, lost.Acknowledger.(*amqp091.Channel).Close())
-	waitForJobStatus(s, "may still be running")
+	harness.WaitForJobStatus(s, "may still be running")
 
 	ch, queue := s.Worker().Channel, w.Queue+"-nightly"
 	_, err := ch.QueueDeclare(queue, true, false, false, false, amqp091.Table{"x-expires": int32(120_000)})

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -32,30 +31,6 @@ func queueWorld(t *testing.T) *harness.World {
 	return w
 }
 
-// runSocketCommand runs a command that has no setting but the sidecar's socket.
-func runSocketCommand(s *harness.Sidecar, command string) (int, string) {
-	return harness.ExitCode(s.World.Command([]string{"FENCERIDER_SOCKET_DIR=" + s.Dir + "/s", "FENCERIDER_VALKEY_URL=", "FENCERIDER_POLICY_FILE="}, strings.Fields(command)...))
-}
-
-// waitForCommandOutput repeats a command beside a sidecar until its output has all texts, and returns that output with single spaces.
-func waitForCommandOutput(s *harness.Sidecar, command string, texts ...string) (out string) {
-	t := s.World.T
-	t.Helper()
-	defer func() { t.Logf("%s: %s", command, out) }()
-	leasetest.Eventually(t, fmt.Sprintf("%s prints %q", command, texts), func() bool {
-		_, out = runSocketCommand(s, command)
-		out = strings.Join(strings.Fields(out), " ")
-		return !slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(out, text) })
-	})
-	return out
-}
-
-// processLabel is how `why` begins to name a sidecar.
-func processLabel(s *harness.Sidecar) string {
-	host, _ := os.Hostname()
-	return fmt.Sprintf("%s (pid %d", host, s.Cmd.Process.Pid)
-}
-
 func TestWhyNamesHolderWaiterAndWriter(t *testing.T) {
 	t.Parallel()
 	const target, job = "https://example.com/A?b", `{"target_id":"https://example.com/A?b"}`
@@ -78,12 +53,12 @@ func TestWhyNamesHolderWaiterAndWriter(t *testing.T) {
 	if age, awaited := a.Metric("fencerider_lease_oldest_seconds"), b.Metric("fencerider_targets_awaited"); age < 1.5 || awaited != 1 {
 		t.Errorf("the lease is %v s old, and %v targets are waited for", age, awaited)
 	}
-	waitForCommandOutput(b, "status", "ready; the sidecar has been waiting", "waiting for leases held by others", "(id m-2)")
-	waitForCommandOutput(b, "why "+target, "is held by "+processLabel(a), "a job from the queue "+w.Queue+" (tasks.ship, id t-1)", "waiting "+processLabel(b),
+	harness.WaitForCommandOutput(b, "status", "ready; the sidecar has been waiting", "waiting for leases held by others", "(id m-2)")
+	harness.WaitForCommandOutput(b, "why "+target, "is held by "+harness.ProcessLabel(a), "a job from the queue "+w.Queue+" (tasks.ship, id t-1)", "waiting "+harness.ProcessLabel(b),
 		"1 job from "+w.Queue+":", "; oldest job (id m-2)",
 		fmt.Sprintf("fencerider lease force-release %s --token 1", first.Headers["x-fencerider-job-lease"]))
 	file, _ := os.ReadFile(w.Policy)
-	waitForCommandOutput(a, "sidecars", fmt.Sprintf("%.6x", sha256.Sum256(file)), "ago 1 0 ready", "ago 0 1 ready")
+	harness.WaitForCommandOutput(a, "sidecars", fmt.Sprintf("%.6x", sha256.Sum256(file)), "ago 1 0 ready", "ago 0 1 ready")
 
 	require.NoError(t, first.Ack(false))
 	harness.Receive(t, "the second job", jobsOfB)
@@ -91,18 +66,18 @@ func TestWhyNamesHolderWaiterAndWriter(t *testing.T) {
 		t.Errorf("%v targets are waited for after the grant", n)
 	}
 	a.Stop()
-	waitForCommandOutput(b, "why "+w.DB+"/page", "was written by "+processLabel(a)+", gone)", "is held by "+processLabel(b), "last leases token 1 "+processLabel(a))
+	harness.WaitForCommandOutput(b, "why "+w.DB+"/page", "was written by "+harness.ProcessLabel(a)+", gone)", "is held by "+harness.ProcessLabel(b), "last leases token 1 "+harness.ProcessLabel(a))
 	w.Direct(http.MethodPut, "/plain", `{}`, http.StatusCreated)
-	waitForCommandOutput(b, "why --document "+w.DB+"/plain", "has no stamp")
+	harness.WaitForCommandOutput(b, "why --document "+w.DB+"/plain", "has no stamp")
 	for command, want := range map[string]int{"why unknown": 0, "why --document " + w.DB + "/absent": 8, "why --document " + w.DB + "/_changes": 2, "why --document unfenced/a": 2} {
-		n, text := runSocketCommand(b, command)
+		n, text := harness.RunSocketCommand(b, command)
 		assert.Equal(t, want, n, "%s: %s", command, text)
 	}
 	// The settings serve when no sidecar is left.
 	b.SignalAndWait(syscall.SIGKILL)
 	n, text := b.RunCommand("why", target)
 	assert.Zero(t, n, text)
-	assert.Contains(t, text, "is held by "+processLabel(b))
+	assert.Contains(t, text, "is held by "+harness.ProcessLabel(b))
 }
 
 func TestWhyHidesOtherOwnersAndScopes(t *testing.T) {
@@ -126,19 +101,19 @@ func TestWhyHidesOtherOwnersAndScopes(t *testing.T) {
 	s := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
 	leasetest.Eventually(t, "the lease store's user sees everything", func() bool {
 		_, text := s.RunCommand("why", "target", "--all-owners")
-		return strings.Count(text, "is held by "+processLabel(other)) == 2 && strings.Contains(text, lease) && strings.Contains(text, w.Queue)
+		return strings.Count(text, "is held by "+harness.ProcessLabel(other)) == 2 && strings.Contains(text, lease) && strings.Contains(text, w.Queue)
 	})
-	shown := waitForCommandOutput(s, "why target", "is held by another owner", "waiting "+processLabel(s), "unfinished writes -", "token 1 another owner") +
-		waitForCommandOutput(s, "why --json --document "+w.DB+"/page", `"writer":{"other_owner":true`) +
-		waitForCommandOutput(s, "why --document "+w.DB+"/foreign", "there is no document") +
-		waitForCommandOutput(s, "why target --tenant secret-tenant", "no lease holder") +
-		waitForCommandOutput(s, "sidecars --json", `"of_other_owners":1`)
-	for _, private := range []string{"secret", lease, w.Queue, processLabel(other), "starintel:target-lease"} {
+	shown := harness.WaitForCommandOutput(s, "why target", "is held by another owner", "waiting "+harness.ProcessLabel(s), "unfinished writes -", "token 1 another owner") +
+		harness.WaitForCommandOutput(s, "why --json --document "+w.DB+"/page", `"writer":{"other_owner":true`) +
+		harness.WaitForCommandOutput(s, "why --document "+w.DB+"/foreign", "there is no document") +
+		harness.WaitForCommandOutput(s, "why target --tenant secret-tenant", "no lease holder") +
+		harness.WaitForCommandOutput(s, "sidecars --json", `"of_other_owners":1`)
+	for _, private := range []string{"secret", lease, w.Queue, harness.ProcessLabel(other), "starintel:target-lease"} {
 		if strings.Contains(shown, private) {
 			t.Errorf("%q is shown", private)
 		}
 	}
-	waitForCommandOutput(other, "why target --tenant tenant", "waiting another owner")
+	harness.WaitForCommandOutput(other, "why target --tenant tenant", "waiting another owner")
 }
 
 func TestWhyFindsAQuarantinedDocumentWithoutItsIdentity(t *testing.T) {
@@ -157,7 +132,7 @@ func TestWhyFindsAQuarantinedDocumentWithoutItsIdentity(t *testing.T) {
 	dead := w.InvalidateLease(harness.Identity(t, "target"), leaseclient.StateRevoked)
 	b := w.Start("guarded", "FENCERIDER_LEASE_TENANT_ID=", "FENCERIDER_INSTANCE_ID="+dead.InstanceID)
 	b.WaitReady()
-	waitForCommandOutput(b, "why TARGET", "target is free", "quarantined writes", "its database does not exist", "revoked after")
+	harness.WaitForCommandOutput(b, "why TARGET", "target is free", "quarantined writes", "its database does not exist", "revoked after")
 }
 
 func TestWhyFindsATaskByTheLastWordOfItsName(t *testing.T) {
@@ -167,10 +142,10 @@ func TestWhyFindsATaskByTheLastWordOfItsName(t *testing.T) {
 	s.WaitReady()
 	require.NoError(t, w.Channel.Publish("", w.Queue, false, false, amqp091.Publishing{Body: []byte(`{"target_id":"tasks.nightly"}`)}))
 
-	_, jobs := startConsumer(s, w.Queue, 1)
+	_, jobs := harness.StartConsumer(s, w.Queue, 1)
 	harness.Receive(t, "the job", jobs)
 
-	waitForCommandOutput(s, "why nightly", "tasks.nightly is held by "+processLabel(s))
-	waitForCommandOutput(s, "why ightly", "no lease holder")
-	waitForCommandOutput(stranger, "why nightly", "no lease holder")
+	harness.WaitForCommandOutput(s, "why nightly", "tasks.nightly is held by "+harness.ProcessLabel(s))
+	harness.WaitForCommandOutput(s, "why ightly", "no lease holder")
+	harness.WaitForCommandOutput(stranger, "why nightly", "no lease holder")
 }

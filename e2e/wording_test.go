@@ -22,11 +22,11 @@ func TestAckIsNotCountedAsAWriteAndEachLeaseShowsItsKey(t *testing.T) {
 	s.WaitReady()
 
 	w.QueueJobs("x")
-	_, jobs := startConsumer(s, w.Queue+"-jobs", 1)
-	require.NoError(t, awaitJob(w, jobs).Ack(false))
+	_, jobs := harness.StartConsumer(s, w.Queue+"-jobs", 1)
+	require.NoError(t, harness.AwaitJob(w, jobs).Ack(false))
 	leasetest.Eventually(t, "the lease ends", func() bool { return strings.Contains(s.Logs(), `"lease ended"`) })
 
-	_, status := harness.ExitCode(w.Command(clientSettings(s), "status"))
+	_, status := harness.ExitCode(w.Command(harness.ClientSettings(s), "status"))
 	assert.Regexp(t, `acknowledgements and rejections from the worker \(.* rejected jobs\)\n +allowed by the sidecar +1\n`, status)
 	assert.NotRegexp(t, `rabbit +(accepted|allowed)`, status)
 	assert.Contains(t, s.StatusJSON(t), `{"adapter":"rabbit","code":"accepted","count":1,"acknowledgements":1}`)

@@ -14,26 +14,26 @@ import (
 func TestLongJobKeepsItsLeaseUntilSomebodyWaits(t *testing.T) {
 	t.Parallel()
 	const request = `{"target_id":"x","wait_ms":25000}`
-	for waiter, getsTarget := range map[string]func(q *jobQueue, holder *harness.Sidecar){
-		"a job at another replica": func(q *jobQueue, _ *harness.Sidecar) {
-			_, jobs := startConsumer(q.replica(), q.name, 2)
-			q.send("x")
-			awaitJob(q.World, jobs)
+	for waiter, getsTarget := range map[string]func(q *harness.JobQueue, holder *harness.Sidecar){
+		"a job at another replica": func(q *harness.JobQueue, _ *harness.Sidecar) {
+			_, jobs := harness.StartConsumer(q.Replica(), q.Name, 2)
+			q.SendJobs("x")
+			harness.AwaitJob(q.World, jobs)
 		},
-		"a caller at another replica":  func(q *jobQueue, _ *harness.Sidecar) { q.replica().MustAcquire(request) },
-		"a caller at the same replica": func(_ *jobQueue, holder *harness.Sidecar) { holder.MustAcquire(request) },
+		"a caller at another replica":  func(q *harness.JobQueue, _ *harness.Sidecar) { q.Replica().MustAcquire(request) },
+		"a caller at the same replica": func(_ *harness.JobQueue, holder *harness.Sidecar) { holder.MustAcquire(request) },
 	} {
 		t.Run(waiter, func(t *testing.T) {
 			t.Parallel()
 			w := harness.NewWorld(t)
 			w.WithJobs("yield_after: 1s")
-			q := &jobQueue{World: w, name: w.Queue + "-jobs"}
-			holder := q.replica()
-			q.send("x")
-			ch, jobs := startConsumer(holder, q.name, 1)
-			long := expectNextJob(w, jobs, 0)
+			q := &harness.JobQueue{World: w, Name: w.Queue + "-jobs"}
+			holder := q.Replica()
+			q.SendJobs("x")
+			ch, jobs := harness.StartConsumer(holder, q.Name, 1)
+			long := harness.ExpectNextJob(w, jobs, 0)
 
-			q.assertIdle(jobs, 3*time.Second)
+			q.AssertIdle(jobs, 3*time.Second)
 			holder.MustPut("early", `{"target":"x"}`)
 			require.Empty(t, w.LeaseHistory("x"), "the leases that have ended")
 
@@ -53,11 +53,11 @@ func TestJobTimeoutThatIsSetEndsAJobWithYieldAfter(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs("yield_after: 1h")
-	q := &jobQueue{World: w, name: w.Queue + "-jobs"}
-	q.send("x")
-	_, jobs := startConsumer(q.replica("FENCERIDER_JOB_TIMEOUT=4s"), q.name, 1)
+	q := &harness.JobQueue{World: w, Name: w.Queue + "-jobs"}
+	q.SendJobs("x")
+	_, jobs := harness.StartConsumer(q.Replica("FENCERIDER_JOB_TIMEOUT=4s"), q.Name, 1)
 
-	expectNextJob(w, jobs, 0)
+	harness.ExpectNextJob(w, jobs, 0)
 
-	assert.True(t, expectNextJob(w, jobs, 0).Redelivered)
+	assert.True(t, harness.ExpectNextJob(w, jobs, 0).Redelivered)
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"strings"
 	"time"
@@ -194,4 +195,43 @@ func OutOfOrderChanges(cs []Change) []string {
 		high = max(high, c.Token)
 	}
 	return out
+}
+
+// SendThrough sends a request of a worker through the sidecar.
+func SendThrough(s *Sidecar, method, path, body string, header ...string) Response {
+	s.World.T.Helper()
+	r, err := http.NewRequest(method, "http://"+s.Couch+"/"+s.World.DB+path, strings.NewReader(body))
+	require.NoError(s.World.T, err)
+	s.World.SetCredentials(r)
+	r.Header.Set("Content-Type", "application/json")
+	for i := 0; i+1 < len(header); i += 2 {
+		r.Header.Set(header[i], header[i+1])
+	}
+	a, err := s.World.Send(r)
+	require.NoError(s.World.T, err)
+	return a
+}
+
+// StartPartialPut sends a PUT with only the first part of its body.
+func StartPartialPut(s *Sidecar, path string, length int, half string) net.Conn {
+	s.World.T.Helper()
+	c, err := net.Dial("tcp", s.Couch)
+	require.NoError(s.World.T, err)
+	s.World.T.Cleanup(func() { _ = c.Close() })
+	fmt.Fprintf(c, "PUT /%s/%s HTTP/1.1\r\nHost: couch\r\nAuthorization: %s\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s", s.World.DB, path, s.World.BasicAuthHeader(), length, half)
+	return c
+}
+
+// WaitUntilWritable repeats a write until it succeeds.
+func WaitUntilWritable(s *Sidecar, id string) {
+	s.World.T.Helper()
+	leasetest.Eventually(s.World.T, "it writes again", func() bool { a, err := s.Put(id, `{}`); return err == nil && a.Code == http.StatusCreated })
+}
+
+// AssertTokenIncreased checks that the later document has a higher fencing token than the earlier one.
+func AssertTokenIncreased(w *World, earlier, later string) {
+	w.T.Helper()
+	if before, after := w.DocumentToken(earlier), w.DocumentToken(later); after <= before {
+		w.T.Errorf("token %d after %d", after, before)
+	}
 }

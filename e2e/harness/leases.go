@@ -127,3 +127,20 @@ func (w *World) TryInvalidateLease(id leaseclient.Identity, to leaseclient.State
 	})
 	return &seen.Lease, err
 }
+
+// LeaseState returns the state of a target's lease in the lease store. It is empty when there is no lease.
+func LeaseState(w *World, name string) leaseclient.State {
+	w.T.Helper()
+	in, err := w.Store.Inspect(w.T.Context(), leaseclient.InspectRequest{Identity: Identity(w.T, name), Deadline: time.Now().Add(5 * time.Second)})
+	if leaseclient.CodeOf(err) == leaseclient.CodeNotFound {
+		return ""
+	}
+	require.NoError(w.T, err)
+	return in.Lease.State
+}
+
+// LeaseIDOfEvent returns the lease id in an event.
+func LeaseIDOfEvent(event map[string]any) any {
+	l, _ := event["lease"].(map[string]any)
+	return l["lease_id"]
+}

@@ -109,3 +109,6 @@ func (w *World) UseQueueExample(queue string) {
 	// Celery declares an exchange with the same name as its queue, so delete that exchange too.
 	t.Cleanup(func() { _ = w.Channel.ExchangeDelete(w.Queue, false, false) })
 }
+
+// MiB is the number of bytes in a mebibyte.
+const MiB = 1 << 20
