@@ -150,7 +150,7 @@ var contractIndex = map[string][]string{
 	"AU-2": {"proxy/api.TestNoOutputContainsSecretsOrOtherOwnersFields"},
 	"AU-3": {"proxy/api.TestLeaseIsNotInvalidatedWhileSinkIsBroken", "proxy/api.TestUnauditedInvalidationIsUnknownAndAuditedOnRetry", "proxy/api.TestInvalidationIsAuditedBeforeResponse"},
 	"AU-4": {"proxy/audit.TestFloodsAreSampledInLogAndCompleteInFile", "proxy/api.TestFloodsAreCountedInTheLogAndKeptInTheSink"},
-	"AU-5": {"e2e.TestRefusedCommitsAreAudited", "e2e.TestDefaultAuditHasEveryRequestAndTheFirstRefusalOfEachLease"},
+	"AU-5": {"e2e.TestRefusedCommitsAreAudited", "e2e/operations.TestDefaultAuditHasEveryRequestAndTheFirstRefusalOfEachLease"},
 	"AU-6": {"e2e.TestWorkerStopReportIsShownAndRecorded"},
 
 	"EN-1": {"e2e.TestStaleHolderOfEveryKindOfDocument", "couch.TestLostLeaseWritesNothing"},

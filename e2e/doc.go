@@ -2,18 +2,20 @@
 // RabbitMQ and a CouchDB-compatible server. The tests pause and kill sidecars at the most dangerous
 // points of a write, and then check what the servers have stored.
 //
-// This package holds the scenarios, e2e/harness holds their fixture, and every other kind of test
-// has its own subdirectory. Tests must not replace a server with a mock, and a missing server fails
-// the run.
+// This package holds the pre-merge scenarios, e2e/operations holds the nightly ones, e2e/harness
+// holds their fixtures, and every other kind of test has its own subdirectory. Tests must not
+// replace a server with a mock, and a missing server fails the run.
 //
 // The checks themselves are tested too: a scenario is repeated with a build that accepts every
 // write, and the checks must then fail.
 //
 // # Which command runs a test
 //
-// e2e/plan.txt assigns each test file below e2e to a stage, and gives a reason for each file that
-// runs only nightly. `make test` fails if a new file isn't covered by a row there. A test that
-// needs a real CouchDB or root must also be listed in deploy/test-needs.txt.
+// A test's directory decides when it runs. The files of this package run before a merge, and those
+// of e2e/operations run only nightly. e2e/plan.txt gives each package its stage, and lists the
+// exceptions: the files that run earlier than their package, such as those of `make test`, and
+// single tests. `make test` fails if a new package has no row there. A test that needs a real
+// CouchDB or root must also be listed in deploy/test-needs.txt.
 //
 // `make test` installs the three servers, compiles the project once, and runs the first stage
 // without the race detector. It also tests every package outside e2e.

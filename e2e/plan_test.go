@@ -78,13 +78,21 @@ func (r planRow) matches(test declaredTest) bool {
 	return strings.TrimSuffix(r.path, "/...") == test.folder || r.path == test.file
 }
 
+func (r planRow) isPackage() bool { return r.test == "" && !strings.HasSuffix(r.path, "_test.go") }
+
+// yieldsToFiles reports whether a file of the row's package may have a row of its own. Any other
+// package runs as a whole.
+func (r planRow) yieldsToFiles() bool {
+	return r.isPackage() && (r.path == "e2e" || r.stage == "night")
+}
+
 func (r planRow) fits(kind partKind) bool {
-	isPackage := r.test == "" && !strings.HasSuffix(r.path, "_test.go")
 	switch kind {
 	case ofPackages:
-		return isPackage
+		return r.isPackage()
 	case ofFilesAndTests:
-		return !isPackage
+		// deploy/plan.sh replaces the package e2e with its files that have no row.
+		return !r.isPackage() || r.path == "e2e"
 	case ofSingleTests:
 		return r.test != "" && !strings.Contains(r.test, "/")
 	case ofAnything:
@@ -103,6 +111,8 @@ func planProblems(rows []planRow, tests []declaredTest) (faults []string) {
 			faults = append(faults, row.String()+" matches no test")
 		case row.stage == "night" && !row.hasReason:
 			faults = append(faults, row.String()+" has no reason to run only nightly")
+		case row.stage == "night" && filepath.Dir(row.path) == "e2e" && strings.HasSuffix(row.path, "_test.go"):
+			faults = append(faults, row.String()+" belongs in e2e/operations")
 		}
 	}
 
@@ -111,16 +121,16 @@ func planProblems(rows []planRow, tests []declaredTest) (faults []string) {
 		if !isBelowE2E {
 			continue
 		}
-		stages := 0
-		for _, row := range rows {
-			if row.stage != "again" && row.test == "" && row.matches(test) {
-				stages++
-			}
+		stages := slices.DeleteFunc(slices.Clone(rows), func(row planRow) bool {
+			return row.stage == "again" || row.test != "" || !row.matches(test)
+		})
+		if i := slices.IndexFunc(stages, planRow.yieldsToFiles); i >= 0 && slices.ContainsFunc(stages, func(row planRow) bool { return !row.isPackage() }) {
+			stages = slices.Delete(stages, i, i+1)
 		}
 		switch {
-		case stages == 0:
-			faults = append(faults, test.file+" has no row")
-		case stages > 1:
+		case len(stages) == 0:
+			faults = append(faults, test.folder+" has no row")
+		case len(stages) > 1:
 			faults = append(faults, test.file+" has several rows")
 		}
 	}
@@ -208,11 +218,17 @@ func TestPlanProblemsAreFound(t *testing.T) {
 		{folder: "fence", file: "fence/a_test.go", name: "TestNeedsNoRow"},
 		{folder: "e2e", file: "e2e/planned_test.go", name: "TestPlanned"},
 		{folder: "e2e", file: "e2e/new_test.go", name: "TestNew"},
-		{folder: "e2e", file: "e2e/new_test.go", name: "TestNewToo"},
 		{folder: "e2e/sim", file: "e2e/sim/a_test.go", name: "TestSim"},
+		{folder: "e2e", file: "e2e/slow_test.go", name: "TestSlow"},
+		{folder: "e2e/manual", file: "e2e/manual/early_test.go", name: "TestEarly"},
+		{folder: "e2e/manual", file: "e2e/manual/late_test.go", name: "TestLate"},
+		{folder: "e2e/manual", file: "e2e/manual/twice_test.go", name: "TestTwice"},
+		{folder: "e2e/new", file: "e2e/new/a_test.go", name: "TestInANewPackage"},
+		{folder: "e2e/new", file: "e2e/new/b_test.go", name: "TestInANewPackageToo"},
 	}
 	rows := parsePlan(`# a comment
 		test   scenarios   e2e/planned_test.go
+		gate   scenarios   e2e
 		gate   scenarios   e2e:TestNew/(a|b)
 		again  setup       e2e/new_test.go
 		gate   scenarios   e2e/renamed_test.go
@@ -220,7 +236,13 @@ func TestPlanProblemsAreFound(t *testing.T) {
 		gate   szenarios   e2e:TestPlanned
 		gate   celery      fence
 		gate   simulation  e2e/sim
-		night  all         e2e/sim/a_test.go`)
+		night  all         e2e/sim/a_test.go
+		night  all         e2e/slow_test.go  a reason
+		night  all         e2e/manual        a reason
+		gate   records     e2e/manual/early_test.go
+		gate   records     e2e/manual/twice_test.go
+		test   scenarios   e2e/manual/twice_test.go
+		again  setup       e2e/new/a_test.go`)
 
 	assert.Equal(t, []string{
 		"e2e/renamed_test.go matches no test",
@@ -228,7 +250,9 @@ func TestPlanProblemsAreFound(t *testing.T) {
 		"e2e:TestPlanned cannot run in the part gate szenarios",
 		"fence cannot run in the part gate celery",
 		"e2e/sim/a_test.go has no reason to run only nightly",
-		"e2e/new_test.go has no row",
+		"e2e/slow_test.go belongs in e2e/operations",
 		"e2e/sim/a_test.go has several rows",
+		"e2e/manual/twice_test.go has several rows",
+		"e2e/new has no row",
 	}, planProblems(rows, tests))
 }
