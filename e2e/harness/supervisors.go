@@ -32,7 +32,7 @@ func QueueSupervisors() map[string]func(t *testing.T, w *World, out *Output) *Si
 			k.Startup, k.Liveness = ManifestProbes(t, "deploy/kubernetes/worker-with-sidecar.yaml")
 			ended := make(chan error)
 			go func() { ended <- k.Run(t.Context()) }()
-			t.Cleanup(func() { <-ended })
+			t.Cleanup(func() { _ = <-ended })
 			return s
 		},
 	}
