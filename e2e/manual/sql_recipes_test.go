@@ -2,7 +2,9 @@ package manual
 
 import (
 	"fmt"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -41,6 +43,15 @@ func newShop(t *testing.T) shop {
 	return x
 }
 
+// installNodeWorker saves the page's Node worker beside its packages, and returns its command.
+func (x shop) installNodeWorker() string {
+	x.T.Helper()
+	modules := filepath.Join(harness.NpmInstall(x.T, "e2e/testdata/clients"), "node_modules")
+	require.NoError(x.T, os.Symlink(modules, filepath.Join(x.dir, "node_modules")))
+	x.write("worker.mjs", strings.Replace(fencedBlock(x.T, sqlPage, "The same worker in Node", "js"), "'jobs'", "'"+x.Queue+"'", 1))
+	return "node worker.mjs"
+}
+
 func (x shop) query(sql string) string {
 	x.T.Helper()
 	return strings.TrimSpace(harness.MustRun(x.T, exec.Command("psql", x.database, "-XAtc", sql)))
@@ -71,11 +82,12 @@ func (x shop) sendTask(order string) {
 func TestSQLRecipesWriteWithoutATokenOnlyInObserveMode(t *testing.T) {
 	t.Parallel()
 	for name, recipe := range map[string]struct {
-		worker string
+		worker func(shop) string
 		send   func(shop, string)
 	}{
-		"pika":   {harness.Python + " worker.py a", shop.sendJob},
-		"Celery": {djangoWorker, shop.sendTask},
+		"pika":   {func(shop) string { return harness.Python + " worker.py a" }, shop.sendJob},
+		"Celery": {func(shop) string { return djangoWorker }, shop.sendTask},
+		"Node":   {shop.installNodeWorker, shop.sendJob},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -84,14 +96,15 @@ func TestSQLRecipesWriteWithoutATokenOnlyInObserveMode(t *testing.T) {
 			x.query("INSERT INTO orders VALUES ('misspelled', 7), ('observed', 7)")
 			const written = "SELECT id, token FROM orders WHERE packed > 0 OR packed_by IS NOT NULL"
 
-			worker := x.dev("ordr_id", "-- "+recipe.worker)
+			command := recipe.worker(x)
+			worker := x.dev("ordr_id", "-- "+command)
 			recipe.send(x, "misspelled")
 			recipe.send(x, "misspelled")
 			queues.WaitForDepth(queues.Dead, 2)
 			assert.Empty(t, x.query(written))
 			worker.stop()
 
-			x.dev("order_id", "--observe -- "+recipe.worker)
+			x.dev("order_id", "--observe -- "+command)
 			recipe.send(x, "observed")
 			x.becomes(written, "observed|7")
 			queues.WaitForDepth(queues.Dead, 2)
