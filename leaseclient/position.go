@@ -70,6 +70,10 @@ type TurnReport struct {
 	// Claims lists the digests of redelivered messages, so that the process can take over the
 	// positions saved when they were requeued.
 	Claims []string
+	// Scattered is set if one of the claimed jobs has been requeued so often that its queue may
+	// deliver a whole backlog before the first job. A claim normally restarts the wait for an earlier
+	// job that is still missing. With Scattered, it does so only if few jobs are left to claim.
+	Scattered bool
 }
 
 // Places lists the waiting and requeued jobs that the lease store is tracking for one lock.

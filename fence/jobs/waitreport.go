@@ -343,6 +343,7 @@ func (t *Table) reportOnce(k *keyState) {
 	claimants := k.claimants(t.now())
 	for _, j := range claimants {
 		r.Claims = append(r.Claims, j.Digest)
+		r.Scattered = r.Scattered || j.Scattered
 	}
 	retained := len(w.retainedLeases)
 	t.mu.Unlock()

@@ -3,6 +3,7 @@ package valkeystore
 import (
 	"context"
 	"fmt"
+	"math"
 	"strconv"
 	"strings"
 
@@ -68,13 +69,24 @@ func validateReport(r leaseclient.TurnReport) error {
 	return nil
 }
 
+// maxScatteredTurns is the number of positions up to which the claim of a scattered job restarts the
+// grace period. A short-lived worker may claim only one job in each life, and runs none meanwhile.
+const maxScatteredTurns = 16
+
 // reportArguments returns the arguments of report_position.lua.
 func (s *Store) reportArguments(r leaseclient.TurnReport) []string {
 	since := ""
 	if !r.Turn.Since.IsZero() {
 		since = strconv.FormatInt(s.storeMicros(r.Turn.Since), 10)
 	}
-	args := []string{r.Turn.Waiter, since, millis(leaseclient.TurnLifetime), strconv.Itoa(leaseclient.MaxTurns), strconv.Itoa(len(r.Returned))}
+	restartsUpTo := math.MaxInt32
+	if r.Scattered {
+		restartsUpTo = maxScatteredTurns
+	}
+	args := []string{
+		r.Turn.Waiter, since, millis(leaseclient.TurnLifetime), strconv.Itoa(leaseclient.MaxTurns),
+		strconv.Itoa(restartsUpTo), strconv.Itoa(len(r.Returned)),
+	}
 	for _, job := range r.Returned {
 		const waitedFor = 1
 		value := fmt.Sprintf(requeueMarkerFormat, s.pinAnchor().micros(job.Since), waitedFor, job.Digest, job.Fresh, job.Overruns)

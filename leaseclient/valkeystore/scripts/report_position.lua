@@ -5,10 +5,11 @@
 -- out of memory, so that jobs stay in order.
 --
 -- "since" is the delivery time of the sidecar's oldest waiting job, or empty if it has none.
+-- A claim restarts the grace period unless the hash has more than "restarts_up_to" fields.
 -- "returned" is the number of requeued jobs. The ID and marker of each requeued job follow, and
 -- then the message digests whose markers the sidecar claims.
-local waiter, since, lifetime_ms, most, returned = unpack(ARGV, 6, 10)
-local returned_at = 11
+local waiter, since, lifetime_ms, most, restarts_up_to, returned = unpack(ARGV, 6, 11)
+local returned_at = 12
 local claims_at = returned_at + 2 * tonumber(returned)
 local refusal = open_marker()
 if refusal then return refusal end
@@ -76,6 +77,7 @@ local function take_oldest(copies)
 end
 
 for i = returned_at, claims_at - 1, 2 do put('r:' .. ARGV[i], ARGV[i + 1]) end
+local restarts = count <= tonumber(restarts_up_to)
 local notes = claims_at <= #ARGV and by_digest()
 for i = claims_at, #ARGV do
   local name = notes[ARGV[i]] and take_oldest(notes[ARGV[i]])
@@ -86,7 +88,7 @@ for i = claims_at, #ARGV do
     local began = string.match(all[name], '^%d+')
     if since == '' or tonumber(began) < tonumber(since) then since = began end
     remove(name)
-    remove('patience')
+    if restarts then remove('patience') end
   end
 end
 if since == '' then
