@@ -251,7 +251,8 @@ func (w *populatedLock) forgeries(v []string) []forgery {
 // for people, where a last page ends, and whose log it is that has no entries. An ending
 // that is told to come again has ended by then, which is what it finds.
 var harmless = regexp.MustCompile(`^(end: (one value less|no values|value 2 .*)|receipts: (moved|history_changed)` +
-	`|(aside|unsettled|damaged): (one value less|no values)|unsettled: value [35] .*|marker: (one value less|value [5-9] .*|unavailable|corrupt)` +
+	`|(quarantined_locks|unsettled|damaged): (one value less|no values)|unsettled: value [35] .*` +
+	`|marker: (one value less|value [5-9] .*|unavailable|corrupt)` +
 	`|(prove|recovering|recovered): (one value less|no values|value 2 .*)|logged: (value (3|5|9|1\d|20) .*|that of .*)` +
 	`|WAITAOF: .* over the limit|claim without entries: (value 5 .*|that of .*))$`)
 
