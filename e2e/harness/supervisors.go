@@ -3,6 +3,7 @@ package harness
 import (
 	"os/exec"
 	"syscall"
+	"sync"
 	"testing"
 )
 
@@ -30,9 +31,9 @@ func QueueSupervisors() map[string]func(t *testing.T, w *World, out *Output) *Si
 				return cmd
 			}}
 			k.Startup, k.Liveness = ManifestProbes(t, "deploy/kubernetes/worker-with-sidecar.yaml")
-			ended := make(chan error)
-			go func() { ended <- k.Run(t.Context()) }()
-			t.Cleanup(func() { _ = <-ended })
+			var running sync.WaitGroup
+			running.Go(func() { _ = k.Run(t.Context()) })
+			t.Cleanup(running.Wait)
 			return s
 		},
 	}
