@@ -69,8 +69,8 @@ func validateReport(r leaseclient.TurnReport) error {
 	return nil
 }
 
-// maxScatteredTurns is the number of positions up to which the claim of a scattered job restarts the
-// grace period. A short-lived worker may claim only one job in each life, and runs none meanwhile.
+// maxScatteredTurns is the size of the "turns" hash up to which the claim of a scattered job restarts
+// the grace period. A short-lived worker may claim only one job in each life, and runs none meanwhile.
 const maxScatteredTurns = 16
 
 // reportArguments returns the arguments of report_position.lua.

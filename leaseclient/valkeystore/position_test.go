@@ -120,15 +120,40 @@ func TestJobThatNobodyReportsIsWaitedForOnce(t *testing.T) {
 	}
 }
 
+// newVirtualBacklogFixture is newBacklogFixture for a test in virtual time.
+func newVirtualBacklogFixture(t *testing.T) *backlogFixture {
+	t.Helper()
+	link := leasetest.NewValkey(t).Link(t)
+	s, err := Open(Options{URL: "valkey://valkey.invalid:1", Dial: link.Dial, Clock: &leasetest.Clock{}, TrustHistory: true})
+	require.NoError(t, err)
+	t.Cleanup(func() { s.Close() })
+	_, err = s.Init(t.Context(), InitOptions{Shards: 1})
+	require.NoError(t, err)
+	return &backlogFixture{fixture: &fixture{Store: s}, t: t, id: testIdentity("line"), start: time.Now().Add(-time.Hour)}
+}
+
+func TestClaimRestartsTheGracePeriodExceptInALongScatteredBacklog(t *testing.T) {
+	for _, c := range []struct {
+		jobs                 int
+		scattered, overtakes bool
+	}{{maxScatteredTurns - 1, true, false}, {maxScatteredTurns, true, true}, {maxScatteredTurns, false, false}} {
+		synctest.Test(t, func(t *testing.T) {
+			l := newVirtualBacklogFixture(t)
+			for i := range c.jobs {
+				l.report(leaseclient.TurnReport{Returned: []leaseclient.ReturnedJob{{Digest: fmt.Sprint(i), Since: l.minute(i)}}})
+			}
+			require.False(t, l.granted(l.position("b", 1)))
+			time.Sleep(time.Minute) // virtual time
+
+			l.report(leaseclient.TurnReport{Turn: *l.position("b", 2), Claims: []string{"2"}, Scattered: c.scattered})
+			require.Equal(t, c.overtakes, l.granted(l.position("b", 2)), "%+v", c)
+		})
+	}
+}
+
 func TestMissingJobIsReportedOnlyUntilTheWaiterHasMadeRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		link := leasetest.NewValkey(t).Link(t)
-		s, err := Open(Options{URL: "valkey://valkey.invalid:1", Dial: link.Dial, Clock: &leasetest.Clock{}, TrustHistory: true})
-		require.NoError(t, err)
-		defer s.Close()
-		_, err = s.Init(t.Context(), InitOptions{Shards: 1})
-		require.NoError(t, err)
-		l := &backlogFixture{fixture: &fixture{Store: s}, t: t, id: testIdentity("line"), start: time.Now().Add(-time.Hour)}
+		l := newVirtualBacklogFixture(t)
 		toldAfter := func(d time.Duration) bool {
 			time.Sleep(d) // virtual time
 			r := acquireRequest(l.id, "a")
