@@ -2,8 +2,8 @@ package harness
 
 import (
 	"os/exec"
-	"syscall"
 	"sync"
+	"syscall"
 	"testing"
 )
 
