@@ -77,7 +77,11 @@ func (t *throughput) add(r jobs.Record, now time.Time) {
 
 // queue returns the counts of a queue, or nil if there is no room for them. t.mu must be held.
 func (t *throughput) queue(id jobs.QueueID, now int64) *queueThroughput {
-	if q := t.queues[id]; q != nil {
+	if known, q := t.find(id); q != nil {
+		if known != id && id.VHost != "" {
+			delete(t.queues, known)
+			t.queues[id] = q
+		}
 		return q
 	}
 	maps.DeleteFunc(t.queues, func(_ jobs.QueueID, q *queueThroughput) bool { return now-q.latest >= throughputSeconds })
@@ -89,6 +93,20 @@ func (t *throughput) queue(id jobs.QueueID, now int64) *queueThroughput {
 	}
 	t.queues[id] = &queueThroughput{}
 	return t.queues[id]
+}
+
+// find returns the counts of a queue and the ID under which they are stored, or nil. The records of
+// jobs without a lease have no virtual host, so an empty one matches any. t.mu must be held.
+func (t *throughput) find(id jobs.QueueID) (jobs.QueueID, *queueThroughput) {
+	if q := t.queues[id]; q != nil {
+		return id, q
+	}
+	for known, q := range t.queues {
+		if known.Name == id.Name && (known.VHost == "" || id.VHost == "") {
+			return known, q
+		}
+	}
+	return id, nil
 }
 
 // sum returns how many of the queue's jobs have finished and failed in the minute before now.
@@ -105,7 +123,7 @@ func (q *queueThroughput) sum(now time.Time) (finished, failed int) {
 func (t *throughput) lastMinute(id jobs.QueueID, now time.Time) (finished, failed int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if q := t.queues[id]; q != nil {
+	if _, q := t.find(id); q != nil {
 		return q.sum(now)
 	}
 	return 0, 0

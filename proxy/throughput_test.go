@@ -65,3 +65,23 @@ func TestRetryMakesAQueueFailOnlyIfItHadAnError(t *testing.T) {
 	counts.add(jobs.Record{Outcome: jobs.Acknowledged, Retried: true, Error: "down", IsAttempt: true}, now)
 	assert.Equal(t, 1, counts.failingNow(now))
 }
+
+func TestFailureWithoutAVirtualHostCountsForItsQueue(t *testing.T) {
+	queue, now := jobs.QueueID{VHost: "/", Name: "jobs"}, time.Unix(1000, 0)
+	success := jobs.Record{Label: jobs.Label{Queue: "jobs"}, VHost: "/", Outcome: jobs.Acknowledged, IsAttempt: true}
+	for earlierSuccesses := range 2 {
+		var counts throughput
+		for range earlierSuccesses {
+			counts.add(success, now)
+		}
+
+		counts.add(jobs.Record{Label: jobs.Label{Queue: "jobs"}, Outcome: jobs.ResultLost}, now)
+		_, failed := counts.lastMinute(queue, now)
+		assert.Equal(t, 1, failed)
+
+		counts.add(success, now)
+		assert.Zero(t, counts.failingNow(now))
+		_, failed = counts.lastMinute(jobs.QueueID{VHost: "other", Name: "jobs"}, now)
+		assert.Zero(t, failed)
+	}
+}
