@@ -29,12 +29,13 @@ func fateNotes(rows []journal.Row) (notes []string) {
 		notes = append(notes, "For raised and result_lost (acknowledged), the job is gone from RabbitMQ. "+
 			"Unless the worker has published a retry, the job's producer must publish it again.")
 	case len(rows) > 0 && !unknown:
-		notes = append(notes, "None of the listed jobs was discarded by its worker.")
+		notes = append(notes, "None of the listed attempts ended with its worker discarding the job.")
 	}
 	if len(rejected) > 0 {
 		notes = append(notes, "A rejected job is in the dead-letter queue, if its queue has one, until someone resends or deletes it. "+
 			"`"+deadLettersCommand("list", rejected)+"` shows which jobs are still there. After you fix a cause, run "+
-			"`"+deadLettersCommand("resend", rejected)+" --error TEXT`, where TEXT is part of the reason above.")
+			"`"+deadLettersCommand("resend", rejected)+" --error TEXT`, where TEXT is part of the reason above. "+
+			"The rows remain afterward, and a job that fails again gets a newer one. `fencerider why KEY` shows whether a key has run since.")
 	}
 	return notes
 }

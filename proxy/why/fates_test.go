@@ -13,7 +13,7 @@ import (
 )
 
 func TestFailuresSaysWhereTheJobsAreAndHowToRunThemAgain(t *testing.T) {
-	const resend, gone, kept = "fencerider dead-letters resend jobs --error TEXT", "gone from RabbitMQ", "None of the listed jobs"
+	const resend, gone, kept = "fencerider dead-letters resend jobs --error TEXT", "gone from RabbitMQ", "None of the listed attempts"
 	row := func(outcome jobs.Outcome, cause jobs.Outcome) journal.Row {
 		return journal.Row{Outcome: outcome, Cause: string(cause), Label: jobs.Label{Queue: "jobs"}}
 	}

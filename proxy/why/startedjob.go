@@ -92,14 +92,15 @@ func (l *Lock) addOnce(b StartedJob) {
 	}
 }
 
-// forgetRejectedJob clears l.Failing if the newest failure journal row for that job is a rejection.
-// A sidecar may still report a job as failing after another sidecar has rejected it.
-func (l *Lock) forgetRejectedJob() {
+// forgetEndedJob clears l.Failing if the newest failure journal row for that job is a rejection, or
+// if the key has run since. A sidecar isn't told when the job ends elsewhere or reaches the delivery
+// limit.
+func (l *Lock) forgetEndedJob() {
 	if l.Failing == nil || l.Failing.Digest == "" {
 		return
 	}
 	i := slices.IndexFunc(l.Failed, func(r journal.Row) bool { return r.Digest == l.Failing.Digest })
-	if i >= 0 && l.Failed[i].Outcome == jobs.Rejected {
+	if i >= 0 && (l.Failed[i].Outcome == jobs.Rejected || l.hasRunSinceFailures()) {
 		l.Failing = nil
 	}
 }
@@ -120,9 +121,10 @@ func (l Lock) Blocker() (StartedJob, bool) {
 	if b.Token != 0 || l.Holder == nil || l.isHeldByFailingJob() {
 		return b, true
 	}
-	// The holder may still be this job, because a job that crashes its worker can fail too quickly
-	// to appear in the sidecar's report.
-	return b, l.Holder.awaitsReport() && l.isOftenInterrupted(b)
+	// The holder may still be this job, because its attempts can fail too quickly to appear in the
+	// sidecar's report.
+	_, loops := l.loopingRow(b.Digest)
+	return b, l.Holder.awaitsReport() && (l.isOftenInterrupted(b) || b.Repeats && loops)
 }
 
 // awaitsReport reports whether the lease belongs to the requester and is so new that its job may

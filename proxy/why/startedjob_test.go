@@ -24,7 +24,7 @@ func withReports(l Lock, owner string, items ...roster.Item) Lock {
 			in.addItem(&l, report, item)
 		}
 	}
-	l.forgetRejectedJob()
+	l.forgetEndedJob()
 	l.addUnreportedJobs()
 	l.Advice = in.advise(l)
 	l.CancelAdvice = adviseBeforeCancel(l)

@@ -1,0 +1,61 @@
+package why
+
+import (
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/journal"
+)
+
+const (
+	// oftenRequeued is the number of requeues from which a job counts as being in a loop.
+	oftenRequeued = 3
+	// quietAfter is the time after which a requeued job is normally back, and the failure journal
+	// has the outcome of a lease.
+	quietAfter = 3 * time.Second
+)
+
+// isQuiet reports whether the lock has been idle for quietAfter.
+func (l Lock) isQuiet() bool {
+	return l.isIdle() && len(l.Last) > 0 && l.SinceLastMS >= quietAfter.Milliseconds()
+}
+
+// hasRunSinceFailures reports whether the lock has failures, and is quiet after a later lease that
+// ended normally.
+func (l Lock) hasRunSinceFailures() bool {
+	if !l.isQuiet() || len(l.Failed)+len(l.LostResults) == 0 {
+		return false
+	}
+	last := l.Last[0]
+	isLater := func(r journal.Row) bool { return r.At > last.AcquiredAt }
+	isLaterResult := func(p SidecarItem) bool { return p.AgeMS < l.SinceLastMS+last.HeldMS }
+	return last.State == leaseclient.StateReleased && last.Run == nil && last.Reason == "" &&
+		!slices.ContainsFunc(l.Failed, isLater) && !slices.ContainsFunc(l.LostResults, isLaterResult)
+}
+
+// loopingRow returns the newest failure journal row of the job with the given digest, if that row
+// shows the job in a loop.
+func (l Lock) loopingRow(digest string) (journal.Row, bool) {
+	i := slices.IndexFunc(l.Failed, func(r journal.Row) bool { return r.Digest == digest })
+	if i < 0 || l.Failed[i].Outcome != jobs.Requeued || l.Failed[i].Times < oftenRequeued {
+		return journal.Row{}, false
+	}
+	return l.Failed[i], true
+}
+
+// adviseVanished returns advice for a job that was in a loop and hasn't come back. RabbitMQ tells no
+// client when a job reaches the delivery limit.
+func adviseVanished(l Lock) []Advice {
+	for _, b := range l.Begun {
+		if r, found := l.loopingRow(b.Digest); found && l.isQuiet() {
+			return []Advice{{
+				"No sidecar has " + b.String() + " any longer. It has succeeded, is waiting for a worker, " +
+					"or was removed at its queue's delivery limit. To see whether it was dead-lettered, run:",
+				deadLettersCommand("list", []journal.Row{r}),
+			}}
+		}
+	}
+	return nil
+}
