@@ -33,7 +33,7 @@ func TestMisspelledKeyShowsInStatusAndMetrics(t *testing.T) {
 
 	assert.Equal(t, 2.0, s.Metric("fencerider_unleased_jobs_total"))
 	_, status := harness.ExitCode(w.Command(harness.ClientSettings(s), "status"))
-	assert.Contains(t, status, "; jobs without a lease: 2\n")
+	assert.Contains(t, status, "; jobs without a lease: 2 since the start\n")
 	assert.Regexp(t, w.Queue+`-jobs +2 times .*header\.target`, status)
 	assert.NotContains(t, status, "a-private-value")
 }

@@ -53,7 +53,9 @@ func (s Status) Evaluate() condition.List {
 
 	addIf(failing > 0, condition.Failing(failing))
 	addIf(s.GivenUpTotal > 0, condition.Rejected(s.GivenUpTotal))
-	addIf(s.LostTotal > 0, condition.Dropped(s.LostTotal))
+	dropped := condition.Dropped(s.LostTotal)
+	dropped.Detail = dropped.Text + " since the start"
+	addIf(s.LostTotal > 0, dropped)
 	addIf(len(s.Blocked) > 0, warning(condition.BlockedWrites, "writes are blocked", "locks: "+strconv.Itoa(len(s.Blocked))+" blocked"))
 	if len(s.Stalls) > 0 && s.Stalls[0].Draining {
 		all = append(all, warning(condition.Draining, "a queue is waiting for one key's backlog to drain", s.Stalls[0].Summary()))
@@ -63,7 +65,7 @@ func (s Status) Evaluate() condition.List {
 	addIf(s.FailingNow > 0, warning(condition.FailingNow, "jobs are failing",
 		display.Count(s.FailingNow, "attempt", "attempts")+" failed in the last minute, see `fencerider failures`"))
 	addIf(s.NoConsumerMS > 0, notice(condition.NotConsuming, "the worker has had no consumer or job for "+display.Duration(s.NoConsumerMS)))
-	addIf(unleased > 0, notice(condition.UnleasedJobs, "jobs without a lease: "+strconv.FormatUint(unleased, 10)))
+	addIf(unleased > 0, notice(condition.UnleasedJobs, "jobs without a lease: "+strconv.FormatUint(unleased, 10)+" since the start"))
 	addIf(s.PolicyEdited, notice(condition.PolicyEdited, "the policy file was edited, run `fencerider reload` to apply it"))
 	return all
 }
