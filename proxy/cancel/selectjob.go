@@ -124,6 +124,7 @@ func SuggestCommands(a why.Answer, printLine func(line string)) error {
 			"no job is running for this key, and the job that failed earlier may have finished since then")
 	}
 	return refusal(leaseclient.CodeNotFound, "found no job for this key that is running or waiting to be retried. "+
+		"A retry that the worker has published itself can't be cancelled before it starts. "+
 		"Run `fencerider why` for details")
 }
 

@@ -2,10 +2,12 @@ package why
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/display"
 	"github.com/starintel/fencerider/proxy/journal"
 )
 
@@ -33,6 +35,35 @@ func (l Lock) hasRunSinceFailures() bool {
 	isLaterResult := func(p SidecarItem) bool { return p.AgeMS < l.SinceLastMS+last.HeldMS }
 	return last.State == leaseclient.StateReleased && last.Run == nil && last.Reason == "" &&
 		!slices.ContainsFunc(l.Failed, isLater) && !slices.ContainsFunc(l.LostResults, isLaterResult)
+}
+
+// recoveryText describes a lock for which hasRunSinceFailures is true.
+func (l Lock) recoveryText() string {
+	text := "The key has run since the failures below, and no failure was recorded for its latest lease, which ended at " +
+		l.Last[0].EndedAt.String() + "."
+	if len(l.Failed) > 0 && l.Failed[0].Outcome == jobs.Retried {
+		text += " If that was the retry, it either succeeded or was revoked: Celery discards a revoked task without a failure."
+	}
+	return text
+}
+
+// adviseRetry returns advice if the lock's latest lease ended with the worker publishing a retry
+// message. While that message waits for its countdown, no sidecar lists it under the key.
+func adviseRetry(l Lock) []Advice {
+	if len(l.Last) == 0 || l.Last[0].Run == nil || l.Last[0].Run.Outcome != jobs.Retried {
+		return nil
+	}
+	r := l.Last[0].Run
+	id := "ID"
+	if r.MessageID != "" && !strings.HasSuffix(r.MessageID, journal.Ellipsis) {
+		id = display.ShellWord(r.MessageID)
+	}
+	return []Advice{{
+		"The worker has published a retry of the job from " + r.Label.String() + ", which runs when its countdown ends. " +
+			"`fencerider cancel` can't stop it until then. To discard a Celery task for good, without dead-lettering it, " +
+			"run this in the worker's environment (docs/celery.md):",
+		"celery -A APP control revoke " + id,
+	}}
 }
 
 // loopingRow returns the newest failure journal row of the job with the given digest, if that row

@@ -18,7 +18,9 @@ import (
 // has the given token.
 func afterFailure(t *testing.T, outcome jobs.Outcome, latestToken uint64, freeFor time.Duration) string {
 	t.Helper()
-	row := journal.Row{Lock: order7, Outcome: outcome, Digest: "d1", Times: 21, Tokens: []uint64{4}, At: 1000, Label: jobs.Label{Queue: "jobs"}}
+	row := journal.Row{
+		Lock: order7, Outcome: outcome, Digest: "d1", Times: 21, Tokens: []uint64{4}, At: 1000, Label: jobs.Label{Queue: "jobs", MessageID: "id-1"},
+	}
 	latest := EndedLease{Lease: Lease{Token: latestToken, AcquiredAt: 900}, State: leaseclient.StateReleased}
 	if latestToken != 4 {
 		latest.AcquiredAt = 2000
@@ -61,4 +63,15 @@ func TestJobThatIsRequeuedRepeatedlyCanBeCancelledBeforeItsAttemptIsReported(t *
 
 	assert.Contains(t, commandsOf(l.Advice), "fencerider cancel order-7 --job d1 --reason stuck")
 	assert.False(t, l.hasJustStarted())
+}
+
+func TestJobThatWaitsForItsOwnRetryCanBeRevoked(t *testing.T) {
+	const revoke, maybeRevoked = "control revoke id-1", "or was revoked"
+
+	assert.Contains(t, afterFailure(t, jobs.Retried, 4, 0), revoke)
+	assert.NotContains(t, afterFailure(t, jobs.Rejected, 4, 0), revoke)
+
+	assert.NotContains(t, afterFailure(t, jobs.Retried, 5, time.Minute), revoke)
+	assert.Contains(t, afterFailure(t, jobs.Retried, 5, time.Minute), maybeRevoked)
+	assert.NotContains(t, afterFailure(t, jobs.Rejected, 5, time.Minute), maybeRevoked)
 }
