@@ -41,7 +41,7 @@ func TestRequeuedJobThatHasNotComeBackIsSoughtAmongTheDeadLetters(t *testing.T) 
 	assert.NotContains(t, afterFailure(t, jobs.Requeued, 5, 0), search, "its next attempt is about to start")
 	assert.Contains(t, afterFailure(t, jobs.Requeued, 5, 0), blocks)
 
-	assert.Contains(t, afterFailure(t, jobs.Requeued, 4, time.Minute), search)
+	assert.Regexp(t, "(?s)may have left its queue.*"+search, afterFailure(t, jobs.Requeued, 4, time.Minute))
 	assert.Contains(t, afterFailure(t, jobs.Requeued, 4, time.Minute), blocks, "its worker may be restarting")
 
 	assert.Contains(t, afterFailure(t, jobs.Requeued, 5, time.Minute), search)
