@@ -204,7 +204,7 @@ func TestSetupMatchesTheResultOfTheReleasedScripts(t *testing.T) {
 
 	// rabbitmq/setup.sh cannot read the passwords of its two users, so it sets them each time.
 	repeated = regexp.MustCompile(`setup: user (settler|web): set the password\n`).ReplaceAllString(repeated, "")
-	repeated = regexp.MustCompile(`setup: user \S+: may write \S+republish.*\n`).ReplaceAllString(repeated, "")
+	repeated = regexp.MustCompile(`setup: (RabbitMQ: )?user \S+: may write \S+republish.*\n`).ReplaceAllString(repeated, "")
 	assert.NotRegexp(t, `(?m)^setup: .* (created|set|added|replaced|may|wrote|removed|bound|saved)\b`, repeated)
 	assert.Equal(t, files, old.checksums())
 	assert.Equal(t, want, old.snapshot())
