@@ -33,13 +33,13 @@ func (l Lock) hasRunSinceFailures() bool {
 	last := l.Last[0]
 	isLater := func(r journal.Row) bool { return r.At > last.AcquiredAt }
 	isLaterResult := func(p SidecarItem) bool { return p.AgeMS < l.SinceLastMS+last.HeldMS }
-	return last.State == leaseclient.StateReleased && last.Run == nil && last.Reason == "" &&
+	return last.State == leaseclient.StateReleased && !last.Other && last.Run == nil && last.Reason == "" &&
 		!slices.ContainsFunc(l.Failed, isLater) && !slices.ContainsFunc(l.LostResults, isLaterResult)
 }
 
 // recoveryText describes a lock for which hasRunSinceFailures is true.
 func (l Lock) recoveryText() string {
-	text := "The key has run since the failures below, and no failure was recorded for its latest lease, which ended at " +
+	text := "The key has been leased since its last failure, and no failure was recorded for its latest lease, which ended at " +
 		l.Last[0].EndedAt.String() + "."
 	if len(l.Failed) > 0 && l.Failed[0].Outcome == jobs.Retried {
 		text += " If that was the retry, it either succeeded or was revoked: Celery discards a revoked task without a failure."
@@ -47,10 +47,10 @@ func (l Lock) recoveryText() string {
 	return text
 }
 
-// adviseRetry returns advice if the lock's latest lease ended with the worker publishing a retry
+// adviseRetry returns advice if the lock is idle after a lease in which the worker published a retry
 // message. While that message waits for its countdown, no sidecar lists it under the key.
 func adviseRetry(l Lock) []Advice {
-	if len(l.Last) == 0 || l.Last[0].Run == nil || l.Last[0].Run.Outcome != jobs.Retried {
+	if !l.isIdle() || len(l.Last) == 0 || l.Last[0].Run == nil || l.Last[0].Run.Outcome != jobs.Retried {
 		return nil
 	}
 	r := l.Last[0].Run
@@ -67,13 +67,14 @@ func adviseRetry(l Lock) []Advice {
 }
 
 // loopingRow returns the newest failure journal row of the job with the given digest, if that row
-// shows the job in a loop.
+// shows the job in a loop. A deploy can close a healthy job's channel several times.
 func (l Lock) loopingRow(digest string) (journal.Row, bool) {
 	i := slices.IndexFunc(l.Failed, func(r journal.Row) bool { return r.Digest == digest })
-	if i < 0 || l.Failed[i].Outcome != jobs.Requeued || l.Failed[i].Times < oftenRequeued {
+	if i < 0 {
 		return journal.Row{}, false
 	}
-	return l.Failed[i], true
+	r := l.Failed[i]
+	return r, r.Outcome == jobs.Requeued && r.Times >= oftenRequeued && (r.Cause != jobs.ChannelClosed || r.IsOftenInterrupted())
 }
 
 // adviseVanished returns advice for a job that was in a loop and hasn't come back. RabbitMQ tells no
@@ -82,7 +83,7 @@ func adviseVanished(l Lock) []Advice {
 	for _, b := range l.Begun {
 		if r, found := l.loopingRow(b.Digest); found && l.isQuiet() {
 			return []Advice{{
-				"No sidecar has " + b.String() + " any longer. It has succeeded, is waiting for a worker, " +
+				"No sidecar reports " + b.String() + " any longer. It has succeeded, is waiting for a worker, " +
 					"or was removed at its queue's delivery limit. To see whether it was dead-lettered, run:",
 				deadLettersCommand("list", []journal.Row{r}),
 			}}

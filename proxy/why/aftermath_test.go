@@ -75,3 +75,40 @@ func TestJobThatWaitsForItsOwnRetryCanBeRevoked(t *testing.T) {
 	assert.Contains(t, afterFailure(t, jobs.Retried, 5, time.Minute), maybeRevoked)
 	assert.NotContains(t, afterFailure(t, jobs.Rejected, 5, time.Minute), maybeRevoked)
 }
+
+func TestRetryThatIsRunningIsNotOfferedForRevocation(t *testing.T) {
+	l := Lock{Last: []EndedLease{{Run: &journal.Row{Outcome: jobs.Retried}}}}
+	require.NotEmpty(t, adviseRetry(l))
+
+	l.Holder = &Holder{}
+
+	assert.Empty(t, adviseRetry(l))
+}
+
+func TestJobThatADeployInterruptedIsNotInALoop(t *testing.T) {
+	row := journal.Row{Lock: order7, Outcome: jobs.Requeued, Cause: jobs.ChannelClosed, Digest: "d1", Times: oftenRequeued, Tokens: []uint64{4}}
+
+	l := withReports(Lock{Holder: &Holder{Lease: Lease{Token: 5}}, Last: []EndedLease{{Lease: Lease{Token: 4}}}, Failed: []journal.Row{row}}, "me")
+
+	assert.Empty(t, adviseCancel(l))
+}
+
+func TestAnotherOwnersLeaseIsNoSignOfRecovery(t *testing.T) {
+	l := Lock{Failed: []journal.Row{{}}, Last: []EndedLease{{State: leaseclient.StateReleased}}, SinceLastMS: time.Minute.Milliseconds()}
+	require.True(t, l.hasRunSinceFailures())
+
+	l.Last[0].Other = true
+
+	assert.False(t, l.hasRunSinceFailures())
+}
+
+func TestLookupByJobIDAlsoSaysWhatBecameOfTheKey(t *testing.T) {
+	rows := []journal.Row{{Lock: order7, Outcome: jobs.Rejected}}
+	l := Lock{Identity: order7, Failed: rows, Last: []EndedLease{{State: leaseclient.StateReleased}}, SinceLastMS: time.Minute.Milliseconds()}
+	var text strings.Builder
+
+	require.NoError(t, Answer{Job: &Job{Failed: rows}, Locks: []Lock{l}}.Print(&text, "id-1"))
+
+	assert.Contains(t, text.String(), "no failure was recorded")
+	assert.NotContains(t, text.String(), "failed attempts")
+}

@@ -35,7 +35,7 @@ func fateNotes(rows []journal.Row) (notes []string) {
 		notes = append(notes, "A rejected job is in the dead-letter queue, if its queue has one, until someone resends or deletes it. "+
 			"`"+deadLettersCommand("list", rejected)+"` shows which jobs are still there. After you fix a cause, run "+
 			"`"+deadLettersCommand("resend", rejected)+" --error TEXT`, where TEXT is part of the reason above. "+
-			"The rows remain afterward, and a job that fails again gets a newer one. `fencerider why KEY` shows whether a key has run since.")
+			"The rows remain afterward, and a job that fails again gets a newer one. `fencerider why KEY` shows whether a key has been leased since.")
 	}
 	return notes
 }
