@@ -24,9 +24,9 @@ func (l Lock) isQuiet() bool {
 	return l.isIdle() && len(l.Last) > 0 && l.SinceLastMS >= quietAfter.Milliseconds()
 }
 
-// hasRunSinceFailures reports whether the lock has failures, and is quiet after a later lease that
+// wasLeasedSinceFailures reports whether the lock has failures, and is quiet after a later lease that
 // ended normally.
-func (l Lock) hasRunSinceFailures() bool {
+func (l Lock) wasLeasedSinceFailures() bool {
 	if !l.isQuiet() || len(l.Failed)+len(l.LostResults) == 0 {
 		return false
 	}
@@ -37,7 +37,7 @@ func (l Lock) hasRunSinceFailures() bool {
 		!slices.ContainsFunc(l.Failed, isLater) && !slices.ContainsFunc(l.LostResults, isLaterResult)
 }
 
-// recoveryText describes a lock for which hasRunSinceFailures is true.
+// recoveryText describes a lock for which wasLeasedSinceFailures is true.
 func (l Lock) recoveryText() string {
 	text := "The key has been leased since its last failure, and no failure was recorded for its latest lease, which ended at " +
 		l.Last[0].EndedAt.String() + "."

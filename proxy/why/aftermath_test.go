@@ -48,7 +48,7 @@ func TestRequeuedJobThatHasNotComeBackIsSoughtAmongTheDeadLetters(t *testing.T) 
 	assert.NotContains(t, afterFailure(t, jobs.Requeued, 5, time.Minute), blocks, "later jobs have run")
 }
 
-func TestKeyThatHasRunSinceItsFailureSaysSo(t *testing.T) {
+func TestKeyThatWasLeasedSinceItsFailureSaysSo(t *testing.T) {
 	const recovered = "no failure was recorded"
 
 	assert.Contains(t, afterFailure(t, jobs.Rejected, 5, time.Minute), recovered)
@@ -95,11 +95,11 @@ func TestJobThatADeployInterruptedIsNotInALoop(t *testing.T) {
 
 func TestAnotherOwnersLeaseIsNoSignOfRecovery(t *testing.T) {
 	l := Lock{Failed: []journal.Row{{}}, Last: []EndedLease{{State: leaseclient.StateReleased}}, SinceLastMS: time.Minute.Milliseconds()}
-	require.True(t, l.hasRunSinceFailures())
+	require.True(t, l.wasLeasedSinceFailures())
 
 	l.Last[0].Other = true
 
-	assert.False(t, l.hasRunSinceFailures())
+	assert.False(t, l.wasLeasedSinceFailures())
 }
 
 func TestLookupByJobIDAlsoSaysWhatBecameOfTheKey(t *testing.T) {

@@ -93,14 +93,14 @@ func (l *Lock) addOnce(b StartedJob) {
 }
 
 // forgetEndedJob clears l.Failing if the newest failure journal row for that job is a rejection, or
-// if the key has run since. A sidecar isn't told when the job ends elsewhere or reaches the delivery
-// limit.
+// if the key has been leased since. A sidecar isn't told when the job ends elsewhere or reaches the
+// delivery limit.
 func (l *Lock) forgetEndedJob() {
 	if l.Failing == nil || l.Failing.Digest == "" {
 		return
 	}
 	i := slices.IndexFunc(l.Failed, func(r journal.Row) bool { return r.Digest == l.Failing.Digest })
-	if i >= 0 && (l.Failed[i].Outcome == jobs.Rejected || l.hasRunSinceFailures()) {
+	if i >= 0 && (l.Failed[i].Outcome == jobs.Rejected || l.wasLeasedSinceFailures()) {
 		l.Failing = nil
 	}
 }
