@@ -60,7 +60,7 @@ func adviseRetry(l Lock) []Advice {
 	}
 	return []Advice{{
 		"The worker has published a retry of the job from " + r.Label.String() + ", which runs when its countdown ends. " +
-			"`fencerider cancel` can't stop it until then. To discard a Celery task for good, without dead-lettering it, " +
+			"`fencerider cancel` can't stop it until then. To discard a Celery task permanently, without dead-lettering it, " +
 			"run this in the worker's environment (docs/celery.md):",
 		"celery -A APP control revoke " + id,
 	}}
