@@ -141,10 +141,10 @@ func TestBacklogIsRequeuedInOrderWhenItsConsumerIsCancelled(t *testing.T) {
 			l.occupy("y", true)
 			s.backlog(n)
 			must(t, ch.Qos(16, 0, false))
-			consumes(t, ch, s.queue)
+			msgs := consumes(t, ch, s.queue)
 			s.queueHas(0, some)
 			s.jobs("x")
-			leasetest.Eventually(t, "the sidecar has received the whole backlog", func() bool { return l.inUse() > 0 })
+			gets(t, msgs, "0") // x follows the backlog, so the sidecar now holds all of it
 
 			must(t, ch.Cancel("c", false))
 
