@@ -272,7 +272,8 @@ control() {
     program=/usr/sbin/rabbitmqctl
     RABBITMQ_CTL_ERL_ARGS+=" -setcookie $(<"$HOME/.erlang.cookie")"
   fi
-  setsid -w timeout 60 "$program" "$@"
+  # Longer than the 2 minutes that fencerider waits for rabbitmqctl, so that its own timeout decides a test.
+  setsid -w timeout 180 "$program" "$@"
 }
 
 # kill_pid PIDFILE [leader]: sends SIGTERM to the process group, or to its leader alone, and SIGKILL to the
