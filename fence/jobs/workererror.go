@@ -93,15 +93,19 @@ func (a reportedAttempt) isRetried() bool {
 }
 
 // senderOf selects the attempt that reported e from the attempts of one job, which are ordered as
-// [Table.reportedAttempts] returns them. That is normally the most recent attempt. However, a retry
-// message has the same ID as its job, and can be delivered before the report arrives. The report
-// then belongs to the attempt that was acknowledged last.
+// [Table.reportedAttempts] returns them. That is normally the first. However, a retry message has
+// the same ID as its job, and its attempt can start, and even report an error, before the retry's
+// report arrives. A retry therefore goes to an attempt without an error if there is one, preferably
+// the one that was acknowledged last. Overlapping attempts may swap their reports, but lose none.
 func senderOf(e WorkerError, attempts []reportedAttempt) reportedAttempt {
-	i := slices.IndexFunc(attempts, func(a reportedAttempt) bool { return a.ended != nil })
-	if e.Retried && i >= 0 && attempts[i].ended.DisplayOutcome() == Acknowledged {
-		return attempts[i]
+	if !e.Retried {
+		return attempts[0]
 	}
-	return attempts[0]
+	i := slices.IndexFunc(attempts, func(a reportedAttempt) bool { return a.ended != nil && a.ended.DisplayOutcome() == Acknowledged })
+	if i < 0 {
+		i = slices.IndexFunc(attempts, func(a reportedAttempt) bool { return a.open != nil && a.open.own == WorkerError{} })
+	}
+	return attempts[max(i, 0)]
 }
 
 // RecordError adds an error that the worker reported to the record of the attempt that failed. It

@@ -3,6 +3,7 @@ package jobs_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -191,6 +192,26 @@ func TestErrorOfAJobWithoutALeaseIsFoundByItsID(t *testing.T) {
 	})
 }
 
+// playAttempts plays the steps of a job without a lease whose attempts overlap.
+func (s *scriptedSidecar) playAttempts(story string) *records {
+	all := s.keepsRecords()
+	var ends []func(bool)
+	answer := func() jobs.Outcome { return jobs.Acknowledged }
+	steps := map[string]func(){
+		"deliver": func() {
+			ends = append(ends, s.table.AddUnleased(jobs.UnleasedJob{MessageID: "j", Reason: policy.NoWhenMatches, Answer: answer}))
+		},
+		"ack":      func() { ends[0](true); ends = ends[1:] },
+		"ack last": func() { ends[len(ends)-1](true); ends = ends[:len(ends)-1] },
+		"retry":    func() { s.reportRetry("", "j") },
+		"error":    func() { s.reportError("", "j", "boom") },
+	}
+	for step := range strings.SplitSeq(story, ", ") {
+		steps[step]()
+	}
+	return all
+}
+
 func TestRetryMessageThatOvertakesTheReportKeepsItsOwnError(t *testing.T) {
 	for story, want := range map[string]string{
 		"deliver, deliver, retry, error, ack, ack": "retried j down; raised j boom",
@@ -198,25 +219,28 @@ func TestRetryMessageThatOvertakesTheReportKeepsItsOwnError(t *testing.T) {
 		"deliver, retry, ack, deliver, retry, ack": "retried j down; retried j down",
 	} {
 		runScripted(t, story, byIdentity, func(t *testing.T, s *scriptedSidecar) {
-			all := s.keepsRecords()
-			var ends []func(bool)
-			answer := func() jobs.Outcome { return jobs.Acknowledged }
-			steps := map[string]func(){
-				"deliver": func() {
-					ends = append(ends, s.table.AddUnleased(jobs.UnleasedJob{MessageID: "j", Reason: policy.NoWhenMatches, Answer: answer}))
-				},
-				"ack":   func() { ends[0](true); ends = ends[1:] },
-				"retry": func() { s.reportRetry("", "j") },
-				"error": func() { s.reportError("", "j", "boom") },
-			}
-
-			for step := range strings.SplitSeq(story, ", ") {
-				steps[step]()
-			}
-
-			assert.Equal(t, want, all.withErrors())
+			assert.Equal(t, want, s.playAttempts(story).withErrors())
 		})
 	}
+}
+
+func TestRetryAndFinalErrorAreBothRecordedInAnyOrder(t *testing.T) {
+	var play func(story string, rest []string)
+	play = func(story string, rest []string) {
+		for i, step := range rest {
+			play(story+", "+step, slices.Concat(rest[:i], rest[i+1:]))
+		}
+		if len(rest) > 0 {
+			return
+		}
+		runScripted(t, story, byIdentity, func(t *testing.T, s *scriptedSidecar) {
+			got := s.playAttempts(story).withErrors()
+
+			assert.Equal(t, 1, strings.Count(got, "retried j down"), got)
+			assert.Equal(t, 1, strings.Count(got, "raised j boom"), got)
+		})
+	}
+	play("deliver, deliver", []string{"ack", "ack last", "retry", "error"})
 }
 
 func TestOnlyTheLatestAttemptsAreRemembered(t *testing.T) {
