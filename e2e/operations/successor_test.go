@@ -313,7 +313,7 @@ func TestOrphansOfAKilledExecAreStopped(t *testing.T) {
 	s.WaitForOutput(out, "up")
 	leasetest.Eventually(t, "the worker writes", func() bool { return wroteUnder(w, 1) })
 	s.SignalAndWait(syscall.SIGKILL)
-	s = harness.RestartSidecar(s)
+	s = harness.RestartSidecar(s, "FENCERIDER_TTL_DEFAULT=30s") // only the first lease has to expire
 	leasetest.Eventually(t, "the next one writes", func() bool { return wroteUnder(w, 2) })
 	assertOneLeasePerProcess(w)
 	if !strings.Contains(s.Logs(), "killing processes left behind") {
