@@ -92,18 +92,26 @@ func (a reportedAttempt) isRetried() bool {
 	return a.ended.Retried
 }
 
+// isHealthy reports whether the attempt is in progress or acknowledged, and has no error.
+func (a reportedAttempt) isHealthy() bool {
+	if a.open != nil {
+		return a.open.own == WorkerError{}
+	}
+	return a.ended.DisplayOutcome() == Acknowledged
+}
+
 // senderOf selects the attempt that reported e from the attempts of one job, which are ordered as
 // [Table.reportedAttempts] returns them. That is normally the first. However, a retry message has
 // the same ID as its job, and its attempt can start, and even report an error, before the retry's
-// report arrives. A retry therefore goes to an attempt without an error if there is one, preferably
-// the one that was acknowledged last. Overlapping attempts may swap their reports, but lose none.
+// report arrives. A retry therefore goes to a healthy attempt if there is one, preferably to the one
+// that ended last. Overlapping attempts with the same ID may thus swap their reports.
 func senderOf(e WorkerError, attempts []reportedAttempt) reportedAttempt {
 	if !e.Retried {
 		return attempts[0]
 	}
-	i := slices.IndexFunc(attempts, func(a reportedAttempt) bool { return a.ended != nil && a.ended.DisplayOutcome() == Acknowledged })
-	if i < 0 {
-		i = slices.IndexFunc(attempts, func(a reportedAttempt) bool { return a.open != nil && a.open.own == WorkerError{} })
+	i := slices.IndexFunc(attempts, func(a reportedAttempt) bool { return a.ended != nil })
+	if i < 0 || !attempts[i].isHealthy() {
+		i = slices.IndexFunc(attempts, reportedAttempt.isHealthy)
 	}
 	return attempts[max(i, 0)]
 }

@@ -217,6 +217,8 @@ func TestRetryMessageThatOvertakesTheReportKeepsItsOwnError(t *testing.T) {
 		"deliver, deliver, retry, error, ack, ack": "retried j down; raised j boom",
 		"deliver, ack, deliver, retry, ack, error": "acknowledged j; retried j down (amends); acknowledged j; raised j boom (amends)",
 		"deliver, retry, ack, deliver, retry, ack": "retried j down; retried j down",
+		// An earlier job with the same ID has succeeded.
+		"deliver, ack, deliver, error, ack, deliver, retry, ack": "acknowledged j; raised j boom; retried j down",
 	} {
 		runScripted(t, story, byIdentity, func(t *testing.T, s *scriptedSidecar) {
 			assert.Equal(t, want, s.playAttempts(story).withErrors())
