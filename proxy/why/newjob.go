@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/proxy/display"
 )
 
 // A job counts as having just started for twice as long as the key's recent healthy jobs took, but
@@ -36,10 +35,4 @@ func (l Lock) hasJustStarted() bool {
 	}
 	// In a burst of short jobs, the holder changes faster than the reports do.
 	return h.awaitsReport() && l.waitingJobs() > 0
-}
-
-// adviseJustStarted returns the advice that replaces the steps for stopping the lock's holder.
-func adviseJustStarted(l Lock) Advice {
-	return Advice{Text: "The job that holds the key started only " + display.Duration(l.Holder.HeldMS) + " ago, and nothing suggests that it hangs. " +
-		"If it keeps the key, run this command again to see how to stop it."}
 }

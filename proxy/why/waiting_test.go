@@ -51,7 +51,11 @@ func TestOnlyAHealthyJobCountsAsJustStarted(t *testing.T) {
 		c.lock.justStarted = c.lock.hasJustStarted()
 
 		assert.Equal(t, c.want, c.lock.justStarted, name)
-		assert.Equal(t, c.want, len(commandsOf(new(Explainer).advise(c.lock))) == 1, name)
+		commands := strings.Join(commandsOf(new(Explainer).advise(c.lock)), "\n")
+		_, hasJob := c.lock.Blocker()
+		assert.Equal(t, hasJob && !c.want, strings.Contains(commands, "fencerider cancel "), name)
+		// The runbook pipes `why` into grep for this command, right after it has sent the job.
+		assert.Contains(t, commands, "fencerider lease force-release ", name)
 	}
 }
 
