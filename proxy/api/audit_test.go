@@ -333,9 +333,9 @@ func TestInvalidationIsAuditedOnceWhenClientDisconnects(t *testing.T) {
 		}
 		done <- err
 	}()
-	for len(f.record(t, identity("x"))) != 0 {
-		// It is not taken away yet.
-	}
+	// Wait for the drain. An earlier disconnect could interrupt the call to Valkey, whose outcome
+	// would then be audited as unknown.
+	leasetest.Eventually(t, "the drain has started", f.store.draining.Load)
 	hangUp()
 	if err := <-done; err == nil {
 		t.Fatal("there is an answer")

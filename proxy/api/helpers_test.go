@@ -158,6 +158,14 @@ type hookedStore struct {
 
 	mu      sync.Mutex
 	inspect func(ctx context.Context) error
+
+	// draining is set once a request has started to wait for in-flight commits.
+	draining atomic.Bool
+}
+
+func (h *hookedStore) InFlight(ctx context.Context, id leaseclient.Identity, deadline time.Time) (int, error) {
+	h.draining.Store(true)
+	return h.Store.InFlight(ctx, id, deadline)
 }
 
 func (h *hookedStore) Inspect(ctx context.Context, r leaseclient.InspectRequest) (*leaseclient.Inspected, error) {
