@@ -128,12 +128,26 @@ func (s taskScenario) run(t *testing.T, library harness.Library) {
 	}
 	e.tool.End()
 	next.End()
+	if !mode.endsWorker && !mode.keepsProcess && !s.replacesSystemExit() {
+		e.awaitReplacedProcess()
+	}
 	if !s.keepsAKilledPool() {
 		e.signal(e.worker.Process.Pid, syscall.SIGTERM)
 		leasetest.Eventually(t, "the worker exits", func() bool { return !isRunning(e.worker.Process.Pid) })
 	}
 
 	assert.Empty(t, s.staleWrites(e), "writes behind the start of a later run, by their authors")
+}
+
+// awaitReplacedProcess waits until Celery has handled the exit of the task's process. Even without
+// the library, Celery 5.2 never finishes a shutdown if SIGTERM arrives after it has collected a
+// process's exit status but before it has stored that status.
+func (e *terminatingTask) awaitReplacedProcess() {
+	e.T.Helper()
+	e.awaitCollectedProcess()
+	// Celery can start another job only after it has returned to its event loop.
+	other, _ := e.job("other")
+	other.End()
 }
 
 // pause returns the step of a scene during which something happens, or "never".

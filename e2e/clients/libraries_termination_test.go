@@ -155,7 +155,7 @@ func TestCeleryDetectsStaleTaskProcessExitAfterReconnect(t *testing.T) {
 		e.disconnectWhileCelerySleeps()
 		e.followCleanup(mode)
 
-		leasetest.Eventually(t, "Celery has collected the exit status", func() bool { return syscall.Kill(e.task.Pid, 0) != nil })
+		e.awaitCollectedProcess()
 	})
 }
 
@@ -256,6 +256,11 @@ func (e *terminatingTask) requireOutcome(name string, process *harness.Attempt, 
 		process.Send("write a")
 		assert.Equal(e.T, "201", process.ReadLine(), "%s goes on", name)
 	}
+}
+
+func (e *terminatingTask) awaitCollectedProcess() {
+	e.T.Helper()
+	leasetest.Eventually(e.T, "Celery has collected the exit status", func() bool { return syscall.Kill(e.task.Pid, 0) != nil })
 }
 
 func (e *terminatingTask) loseLease() {
