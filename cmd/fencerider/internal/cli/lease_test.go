@@ -30,6 +30,10 @@ func TestMain(m *testing.M) {
 		Main()
 		return
 	}
+	if os.Getenv(asHangupTarget) != "" {
+		hangUpRepeatedly()
+		return
+	}
 	goleak.VerifyTestMain(m)
 }
 
