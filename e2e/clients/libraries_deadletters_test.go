@@ -116,6 +116,7 @@ func deadLettersOf(t *testing.T, python, application string, tasks []string) (me
 		}
 	}
 	s.WaitForOutput(out, "the own class reports")
+	assert.NotContains(t, out.String(), "Signal handler", "a handler of one of Celery's signals raised an exception")
 	x.task = "last"
 	x.send("last")
 
