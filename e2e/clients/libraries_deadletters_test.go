@@ -41,7 +41,8 @@ for name, options in dict(plain={}, early={'acks_late': False}, reporting={'Requ
 def revoked(self: celery.Task, key: str) -> None:
     if key == 'terminated':
         app.control.revoke(self.request.id, terminate=True)
-        time.sleep(600)
+        while True:  # Python misses a signal that arrives just before a call blocks
+            time.sleep(0.1)
     app.control.revoke(self.request.id, reply=True, timeout=60, limit=1)
     raise ValueError(key)
 

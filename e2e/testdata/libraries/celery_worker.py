@@ -67,6 +67,11 @@ def work(body: Body) -> None:
             producer.publish(document, routing_key=QUEUE, content_type='application/json')
 
 
+def sleep_until_signalled() -> None:
+    while True:  # Python misses a signal that arrives just before a call blocks
+        time.sleep(0.1)
+
+
 def obey(director: Director, headers: dict[str, object]) -> None:
     job = fencerider.current()
     while command := director.next():
@@ -87,15 +92,14 @@ def obey(director: Director, headers: dict[str, object]) -> None:
                     operator = Celery(broker=os.environ['WORKER_REVOKES'], set_as_current=False)
                     operator.conf.control_exchange = app.conf.control_exchange
                     operator.control.revoke(current_task.request.id, terminate=True)
-                    time.sleep(600)
+                    sleep_until_signalled()
                 case ['tidy']:
                     tidy = 'trap "trap - TERM; kill \\$!; sleep 0.2; echo cleaned; exit" TERM; sleep 600 & echo >&2; wait'
                     tool = subprocess.Popen(tidy, shell=True, stdout=director.socket.fileno(), stderr=subprocess.PIPE)
                     try:
                         assert tool.stderr and tool.stderr.readline()  # the trap is set
                         director.say('started')
-                        while True:  # Python misses a signal that arrives just before a call blocks
-                            time.sleep(0.1)
+                        sleep_until_signalled()
                     finally:
                         tool.terminate()
                 case ['check']:
