@@ -1,11 +1,14 @@
 package cli
 
 import (
+	"context"
 	"os"
 	osexec "os/exec"
+	"os/signal"
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -22,11 +25,16 @@ func hangUpRepeatedly() {
 	}
 }
 
-// The runtime handles signals differently while it changes their disposition, so the test needs
-// many processes to hit that moment.
+// The test needs many processes, because a hangup rarely arrives just as the first one is handled.
 func TestFurtherHangupsDoNotKillACommand(t *testing.T) {
+	// Under nohup, the processes would otherwise inherit an ignored SIGHUP.
+	hangups := make(chan os.Signal, 1)
+	signal.Notify(hangups, syscall.SIGHUP)
+	defer signal.Stop(hangups)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
 	for range 50 {
-		cmd := osexec.CommandContext(t.Context(), os.Args[0])
+		cmd := osexec.CommandContext(ctx, os.Args[0])
 		cmd.Env = []string{asHangupTarget + "=1", "GORACE=atexit_sleep_ms=0"}
 		require.NoError(t, cmd.Run())
 	}

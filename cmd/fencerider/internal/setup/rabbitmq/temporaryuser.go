@@ -207,8 +207,10 @@ func (u *TemporaryUser) Delete(ctx context.Context) error {
 		})
 	}
 	err := remove()
-	if err != nil && ctx.Err() != nil {
-		err = remove() // retry, because Ctrl-C or a hangup also kills the rabbitmqctl that was running
+	// Retry, because Ctrl-C or a hangup also kills the rabbitmqctl that was running. A closing terminal
+	// can send two hangups, and a login manager can add SIGTERM.
+	for retries := 3; retries > 0 && err != nil && ctx.Err() != nil; retries-- {
+		err = remove()
 	}
 	if err != nil {
 		return fmt.Errorf("the temporary RabbitMQ user %s may still exist. Nobody knows its password; "+

@@ -126,6 +126,23 @@ func TestCreateUserLeavesNoUserIfItsCallFails(t *testing.T) {
 	assert.NotContains(t, b.users(), creating.field(0))
 }
 
+func TestTemporaryUserIsDeletedDespiteTwoHangups(t *testing.T) {
+	t.Parallel()
+	b, dir := newRealBroker(t), t.TempDir()
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	u, _, err := b.control.CreateUser(ctx, "/", QueuePair{Queue: b.queue})
+	require.NoError(t, err)
+	script := fmt.Sprintf(`mkdir %[1]s/1 || mkdir %[1]s/2 || exec %[2]s "$@"; kill -HUP $$; exit 129`, dir, b.control.Line)
+	require.NoError(t, os.WriteFile(dir+"/ctl", []byte(script), 0o600))
+	u.source.ctl = Ctl{Line: "sh " + dir + "/ctl", Environ: os.Environ()}
+	interrupt()
+
+	require.NoError(t, u.Delete(ctx))
+
+	assert.NotContains(t, b.users(), u.Name)
+}
+
 func TestTemporaryUserThatCannotBeDeletedIsNamed(t *testing.T) {
 	u := &TemporaryUser{Name: "fencerider-letters-x", Password: "hidden", source: Ctl{Line: "false"}.newSource("/", nil)}
 
