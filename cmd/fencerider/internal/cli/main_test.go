@@ -16,11 +16,15 @@ import (
 // asHangupTarget is set in the environment of a test binary that is to call hangUpRepeatedly.
 const asHangupTarget = "TEST_BINARY_HANGS_ITSELF_UP"
 
-// hangUpRepeatedly sends SIGHUP to this process until the first one has been handled.
+// hangUpRepeatedly sends SIGHUP to this process until the first one has been handled, and then
+// 1,000 more times.
 func hangUpRepeatedly() {
 	var stopped atomic.Bool
 	interruptOnHangup(func() { stopped.Store(true) }, make(chan os.Signal, 1))
 	for !stopped.Load() {
+		_ = syscall.Kill(os.Getpid(), syscall.SIGHUP)
+	}
+	for range 1000 {
 		_ = syscall.Kill(os.Getpid(), syscall.SIGHUP)
 	}
 }
