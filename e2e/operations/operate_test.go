@@ -123,7 +123,8 @@ func TestServiceManagerIsNotified(t *testing.T) {
 func TestMetricsReflectActivity(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := w.StartWithLease("guarded", "target")
+	// The long TTL keeps renewals away from the revocation. One that overlaps it reports the loss as renewal_rejected.
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_TTL_DEFAULT=2m")
 	for _, id := range []string{"a", "b"} {
 		a, err := s.Put(id, `{}`)
 		require.NoError(t, err)
