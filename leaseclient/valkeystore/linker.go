@@ -5,7 +5,6 @@ import (
 	"encoding/hex"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -84,7 +83,7 @@ func newLinker(starIntel string) *linker {
 				names, value, _ := strings.Cut(head, " = ")
 				d.names, d.shared = strings.Split(names, ", "), !strings.HasPrefix(value, "{") || strings.HasPrefix(value, "{}")
 			}
-			d.uses = slices.DeleteFunc(words.FindAllString(text, -1), func(w string) bool { return !known[w] })
+			d.uses = slices.DeleteFunc(luaWords(text), func(w string) bool { return !known[w] })
 			for _, n := range d.names {
 				known[n] = true
 			}
@@ -93,10 +92,6 @@ func newLinker(starIntel string) *linker {
 	}
 	return l
 }
-
-// words matches the identifiers in Lua source. String literals are matched with their quotes and
-// field accesses with their leading dot, so that neither is mistaken for the name of a definition.
-var words = regexp.MustCompile(`'(?:[^'\\\n]|\\.)*'|\.\.|\.?\w+`)
 
 // withoutComments strips comments and blank lines from Lua source, but keeps [rareMark]. It doesn't
 // parse string literals, so they must not contain " -- ".
@@ -143,7 +138,7 @@ func setOf(names []string) map[string]bool {
 // executes every top-level definition on every call. To reduce that cost, definitions needed only
 // by functions marked as rare are nested inside those functions.
 func (l *linker) link(body string) string {
-	front := setOf(words.FindAllString(body, -1))
+	front := setOf(luaWords(body))
 	all := l.addDependencies(maps.Clone(front), true)
 	for _, d := range l.definitions {
 		if d.shared && d.in(all) {
