@@ -18,7 +18,7 @@ permissions:
 jobs:
   run:
     runs-on: ubuntu-latest
-    timeout-minutes: 180
+    timeout-minutes: 300
     container:
       image: golang:1.27-bookworm
       # Tests kill processes whose children must be reaped, and set the clock of a running sidecar.
